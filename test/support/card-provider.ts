@@ -1,6 +1,7 @@
 /** A fake card provider with idempotency keys and 3-D Secure, and the dialect that describes it. */
 import { apiDialect } from 'billonce'
 import type { ApiDialectOptions, ApiWrite } from 'billonce'
+import type { Fault } from './providers/index.ts'
 
 export interface CardPayment {
   readonly id: string
@@ -10,16 +11,6 @@ export interface CardPayment {
   readonly token: string
   status: 'paid' | 'failed' | 'challenge' | 'processing'
 }
-
-/** Decides what happens to a request. `forward` lets the provider process it. */
-export type Fault = (forward: () => Response) => Response | Promise<Response>
-
-export const loseRequest: Fault = () => Promise.reject(new TypeError('fetch failed'))
-export const loseResponse: Fault = (forward) => (forward(), loseRequest(forward))
-export const respondWith =
-  (status: number, body: object = {}): Fault =>
-  () =>
-    Response.json(body, { status })
 
 export class CardProvider {
   readonly payments: CardPayment[] = []

@@ -2,7 +2,7 @@
 import { apiDialect } from 'billonce'
 import type { ApiDialectOptions, ApiWrite, BillingClientOptions } from 'billonce'
 import type { CheckoutRoutesOptions } from 'billonce/checkout'
-import type { Fault } from '../../support/card-provider.ts'
+import type { Fault } from '../../support/providers/index.ts'
 import { openShop } from './shop.ts'
 
 export interface Form {

@@ -2,15 +2,9 @@
 import { memoryJournal } from 'billonce'
 import { expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import {
-  byKey,
-  cardDialect,
-  CardProvider,
-  loseRequest,
-  loseResponse,
-  respondWith,
-} from '../../support/card-provider.ts'
-import type { Fault } from '../../support/card-provider.ts'
+import { byKey, cardDialect, CardProvider } from '../../support/card-provider.ts'
+import { loseRequest, loseResponse, respondWith } from '../../support/providers/index.ts'
+import type { Fault } from '../../support/providers/index.ts'
 import { fc } from '../../support/fast-check.ts'
 import { shareOf } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'

@@ -1,7 +1,7 @@
 /** What `order` returns often comes straight from a database, and what the page sends from the shopper. */
 import { paymentMessages } from 'billonce/browser'
 import { expect, test } from 'vitest'
-import { respondWith } from '../../support/card-provider.ts'
+import { respondWith } from '../../support/providers/index.ts'
 import { virtualTime } from '../../support/world.ts'
 import { openShop } from './shop.ts'
 

@@ -6,15 +6,9 @@ import { beforeAll, describe, expect, test, vi } from 'vitest'
 import { describeStep } from '../../../src/cli/explain/alert.ts'
 import { suggestNextStep } from '../../../src/cli/explain/entry.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
-import {
-  byKey,
-  cardDialect,
-  describeCards,
-  loseRequest,
-  loseResponse,
-  respondWith,
-} from '../../support/card-provider.ts'
-import type { Fault } from '../../support/card-provider.ts'
+import { byKey, cardDialect, describeCards } from '../../support/card-provider.ts'
+import { loseRequest, loseResponse, respondWith } from '../../support/providers/index.ts'
+import type { Fault } from '../../support/providers/index.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
 import { pass, settled, viewsOf, virtualTime, vouch } from '../../support/world.ts'
 import { createTry, openShop, ORDER, ref, summarize } from './shop.ts'
