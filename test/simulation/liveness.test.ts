@@ -54,6 +54,19 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
     [set({ network: 'refused' }), write(60, { poison: 500 })[0]!, ...write(5), wait(4 * HOUR_MS)],
     5,
   ],
+  'the writes of a long outage, between many older failing ones and a newer one': [
+    {},
+    [
+      ...write(40, { poison: 500 }),
+      wait(HOUR_MS),
+      set({ network: 'refused' }),
+      ...write(5),
+      wait(4 * HOUR_MS),
+      set({ network: 'up' }),
+      ...write(1, { poison: 500 }),
+    ],
+    5,
+  ],
   'a write from an outage, beside twelve that have long been reset': [
     { operationIds: 'shared' },
     [...write(12, { poison: 'reset' }), wait(2 * HOUR_MS), set({ network: 'refused' }), ...write(1), wait(MINUTE_MS)],
@@ -117,6 +130,7 @@ test('does not send requests in pairs during a lasting 504', async () => {
 
 test.runIf(isFull).each([
   ["a tenant's bad writes take their share of each pass", 110],
+  ["a device's new bad write meets the retries of an outage", 969_244_058],
   ['many keys expire during an outage', 846],
   ['hanging writes delay the recovery from a long outage', 537],
   ["a device's writes that get a 504 hide the end of a silent network", 246_443_094],

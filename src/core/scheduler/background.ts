@@ -326,7 +326,8 @@ export class BackgroundDelivery {
     const { first, retry } = throttle
     const queue = this.#queue
     const nowMs = journal.clock.nowMs()
-    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs)
+    // Only errors are free. Writes that hang must not go before one that has just failed by chance.
+    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, retry.failure === 'error' ? throttle.changedAtMs : Infinity)
     this.#isWary &&= queue.has('first') || this.stops.waitMs > 0
     // Any caller's response shows that there are credentials again.
     if (this.#responses < this.#deliveries.pause.responses) this.#credentialFailures = 0

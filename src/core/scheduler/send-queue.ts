@@ -152,8 +152,11 @@ export class SendQueue {
    * Retries have two orders, and each is followed until a retry fails. One is by the time that they have waited. In the
    * other, the lowest weight goes first, as most likely good. That order alone would starve a good write that has used
    * many attempts in an outage, behind newer bad ones.
+   *
+   * @param changedAtMs a write that has failed since then goes last, whatever its weight. Otherwise one new bad write
+   *   would renew the backoff between the free retries (`OVERRIDES.isFreeRetry`) of those that have waited out an outage
    */
-  sort(nowMs: number): void {
+  sort(nowMs: number, changedAtMs: number): void {
     const waiting = this.#waiting.filter(this.#isCurrent)
     const retries = this.#due.retry.filter(this.#isCurrent)
     this.#waiting = []
@@ -163,7 +166,8 @@ export class SendQueue {
       else this.#place(nowMs, item)
     }
     this.#byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
-    this.#due.retry = [...retries].sort((a, b) => a.weight - b.weight)
+    const countFailedSince = (item: QueueItem): number => (item.sinceMs < changedAtMs ? 0 : 1)
+    this.#due.retry = [...retries].sort((a, b) => countFailedSince(a) - countFailedSince(b) || a.weight - b.weight)
   }
 
   /** Returns the urgent items, those that were attempted first. Any that stay in the queue are urgent again later. */

@@ -8,13 +8,13 @@ import { after, began, named, NAMED_AT_MS, replied } from '../model/fixtures.ts'
 const NOW_MS = NAMED_AT_MS + 1000
 
 /** @param retries for each key, its attempts and the time of the last one */
-function fill(retries: Record<string, [number, number]>) {
+function fill(retries: Record<string, [number, number]>, changedAtMs = Infinity) {
   const queue = new SendQueue()
   const rest = { version: 1, createdAtMs: 0, notBeforeMs: 0, dueAtMs: 0, expiryMs: Infinity, urgentAtMs: Infinity }
   const unused = { kind: 'usage', customer: null, hasSendDeadline: false, entry: undefined }
   for (const [key, [attempts, sinceMs]] of Object.entries(retries))
     queue.put(NOW_MS, { ...rest, ...unused, key, attempts, weight: attempts, sinceMs })
-  queue.sort(NOW_MS)
+  queue.sort(NOW_MS, changedAtMs)
   let version = 0
   return {
     queue,
@@ -38,6 +38,11 @@ test('follows the fewest attempts until a retry fails, then the longest wait unt
   expect(take(3)).toBe('dc')
 })
 
+test('a write that has failed since the server recovered goes after those that have not', () => {
+  const { take } = fill({ a: [8, 2], b: [9, 1], c: [1, 5], d: [2, 6] }, 5)
+  expect(take(4)).toBe('abcd')
+})
+
 test('a write that got four errors goes before one that timed out twice', () => {
   const queue = new SendQueue()
   const failed = after(named(), began, replied(1, 'unclear'))
@@ -48,7 +53,7 @@ test('a write that got four errors goes before one that timed out twice', () => 
     const entry = { ...failed, key: key as IdempotencyKey, attemptsBegun, attempts: [{ ...failed.attempts[0]!, why }] }
     if (isDeliverable(entry)) queue.add(entry, NOW_MS, 0)
   }
-  queue.sort(NOW_MS)
+  queue.sort(NOW_MS, Infinity)
   expect(queue.take('retry', false)?.key).toBe('unlucky')
   expect(queue.take('retry', false)?.key).toBe('hangs')
 })
