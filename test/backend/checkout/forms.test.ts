@@ -67,6 +67,21 @@ describe('a hosted route', () => {
 })
 
 describe('a form', () => {
+  test('that is processing from its first response stays so while look-ups fail', async () => {
+    const { ask, click, provider } = openFormShop()
+    provider.nextPosts.push(() => Response.json({ id: 'form-1', status: 'processing' }))
+    provider.onGet = respondWith(500)
+    expect([await click(), await ask()]).toEqual(['200 processing', '200 processing'])
+  })
+
+  test('allows a plain charge no next revision while it is open', async () => {
+    const { billing, click, provider } = openFormShop()
+    await click()
+    const next = billing.charge({ amount: 4000, currency: 'eur' }, { operationId: ORDER, revision: 2 })
+    await expect(settled(next)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
+    expect(provider.posts).toHaveLength(1)
+  })
+
   test('is one request without the word "hosted", is the same on every device, and ships once paid', async () => {
     const { ask, click, parcels, provider } = openFormShop()
     expect([await click(), await click(5000, 'EUR'), await ask()]).toEqual([linkTo(1), linkTo(1), linkTo(1)])
@@ -496,9 +511,10 @@ describe('a look-up whose receipt differs', () => {
     payment.amount = 5000
     await settled(billing.resume())
     await settled(routes.refresh(ORDER))
-    await settled(reconcile(billing, () => ({ found: 'not-applied' })))
-    expect([parcels, await listAlerts()]).toEqual([[], ['unknown receipt-differs']])
     skip(HOUR_MS)
+    await settled(reconcile(billing, () => ({ found: 'not-applied' })))
+    await settled(reconcile(billing, () => ({ found: 'applied', receipt: { id: payment.id, amount: 5000 } })))
+    expect([parcels, await listAlerts()]).toEqual([[], ['unknown receipt-differs']])
     await settled(
       recordEvidence(billing, ref, { source: 'decision', by: 'Ada', why: 'refunded', found: 'not-applied' }),
     )
