@@ -133,7 +133,11 @@ test.runIf(isFull).each([
   ["a device's new bad write meets the retries of an outage", 969_244_058],
   ['many keys expire during an outage', 846],
   ['hanging writes delay the recovery from a long outage', 537],
-  ["a device's writes that get a 504 hide the end of a silent network", 246_443_094],
+  ['hanging writes delay the recovery from an outage of 22 minutes', 354_473_401],
+  ['writes that are reset delay the recovery from a long outage', 8_000_340],
+  ['many 502s and 504s from an outage prolong the recovery', 7_000_499],
+  ['a retry waits behind a backlog of bad writes', 7_000_442],
+  ['a cron job is killed before the same response three times', 7_000_420],
 ])('stays within the limits when %s', { timeout: 60_000 }, async (_, seed) => {
   expect((await runLivenessPlan(generatePlan(seed))).broken).toEqual([])
 })

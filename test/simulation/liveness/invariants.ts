@@ -13,6 +13,11 @@ const SEND_CHARGE_BEFORE_MS = HOUR_MS
 const WINDOW_MARGIN_MS = HOUR_MS
 /** How long `start()` may need after an outage: its longest delay, a lease, and the recovery. */
 const MAX_RECOVERY_MS = 10 * MINUTE_MS
+const MAX_DELAY_MS = 5 * MINUTE_MS
+/** By then, the backoff may have reached its maximum. */
+const LONG_OUTAGE_MS = 20 * MINUTE_MS
+/** "Many" failing writes, in the limits of docs/backlogs.md. */
+const MANY = 20
 /** The longest delay of `start()`, and the timeout of an attempt. */
 const HANGING_TURN_MS = 5.5 * MINUTE_MS
 
@@ -42,15 +47,25 @@ export function getMaxDelayMs({ plan, writes, periods }: World): { usualMs: numb
   const turns = Math.max(all.length, shares * (all.length - bad.length))
   const passes = 3 + (cut ? Math.ceil(turns / perPass) : 0)
   // If an outage responds as the bad writes do, nothing shows its end. Then each write is retried once an hour.
-  // To a device, a silent network looks like a 504, which its service worker may send for one.
-  const hasGatewayTimeouts = platform === 'device' && bad.some(({ poison }) => poison === 504)
-  const isMasked =
-    bad.length > 0 &&
-    periods.some(({ network }) => network === 500 || network === 504 || (network === 'silent' && hasGatewayTimeouts))
-  // After an outage of over an hour, the writes test the server in turn, and one that hangs renews the backoff.
-  const hadLongOutage = periods.some(({ network, fromMs, untilMs }) => network !== 'up' && untilMs - fromMs > HOUR_MS)
-  const hangingMs = hadLongOutage ? all.filter(({ poison }) => poison === 'hang').length * HANGING_TURN_MS : 0
-  const usualMs = runner === 'start' ? MAX_RECOVERY_MS + (isMasked ? HOUR_MS : 0) + hangingMs : passes * RUN_EVERY_MS
+  const isMasked = periods.some(({ network }) => network === 500 || network === 504) && bad.length > 0
+  // Many 502s or 504s from an outage's backlog look like a server that is still overloaded, so each renews the backoff.
+  const outages = periods.filter(({ network, credentials }) => network !== 'up' || credentials !== 'valid')
+  const gateways = bad.filter(
+    ({ poison, calledAtMs }) =>
+      poison !== 500 && outages.some(({ fromMs, untilMs }) => calledAtMs >= fromMs && calledAtMs < untilMs),
+  ).length
+  const overloadMs = gateways >= MANY ? gateways * MAX_DELAY_MS : 0
+  // After an outage of 20 minutes or more, the writes test the server in turn, those that have waited longest first. One
+  // that hangs, or an older one that is reset, renews the backoff.
+  const long = periods.findLast(
+    ({ network, fromMs, untilMs }) => network !== 'up' && untilMs - fromMs >= LONG_OUTAGE_MS,
+  )
+  const hanging = all.filter(
+    ({ poison, calledAtMs }) => long && (poison === 'hang' || (poison === 'reset' && calledAtMs < long.fromMs)),
+  )
+  const hangingMs = hanging.length * HANGING_TURN_MS
+  const recoveryMs = MAX_RECOVERY_MS + (isMasked ? HOUR_MS : 0) + hangingMs + overloadMs
+  const usualMs = runner === 'start' ? recoveryMs : passes * RUN_EVERY_MS
   const isBlind = platform === 'device' && signsBody
   return { usualMs, atWorstMs: isBlind ? DAY_MS + usualMs : usualMs }
 }
@@ -71,11 +86,13 @@ function checkDelays({ plan, writes, periods, line }: World): string[] {
       fromMs < untilMs && (network !== 'up' || credentials !== 'valid' || journalMs > 0 || !isRunning),
   )
   const all = [...writes.values()]
+  const hasBadBacklog = plan.steps.some((step) => step.do === 'write' && step.poison && step.count >= MANY)
   const delays = all.flatMap(({ poison, calledAtMs, billedAtMs, entry }) => {
     const untilMs = Math.min(billedAtMs ?? line.nowMs, calledAtMs + 7 * MINUTE_MS)
     const metFault = faults.some((fault) => fault.fromMs < untilMs && fault.untilMs + MAX_RECOVERY_MS > calledAtMs)
-    // Without a key, an error by chance is the end.
-    return poison || metFault || entry?.state === 'unknown' ? [] : [untilMs - calledAtMs]
+    // After an error by chance, a retry waits behind those of a backlog of bad writes. Without a key, that error is the end.
+    const isBehindBacklog = hasBadBacklog && (entry?.attemptsBegun ?? 0) > 1
+    return poison || metFault || isBehindBacklog || entry?.state === 'unknown' ? [] : [untilMs - calledAtMs]
   })
   const mayBeHeld = operationIds === 'local' && all.some(({ poison }) => poison === 'reset' || poison === 'hang')
   const maxMinutes = mayBeHeld ? 6 : 5
@@ -99,9 +116,16 @@ function checkWrite(world: World, write: Write): string | undefined {
   if (entry.state === 'canceled' && billed > 0) return `False record: ${id} is canceled, and was billed.`
   if (!world.alerts.some((alert) => 'key' in alert && alert.key === entry.key))
     return `Silent loss: ${id} is ${state}, and raises no alert.`
-  if (write.poison) return undefined
+  if (write.poison || isCutOffAgain(world, write)) return undefined
   if (entry.state === 'pending' || entry.state === 'sending') return `Starved: ${id} is still ${state}.`
   return isExplained(world, write) ? undefined : `Given up: ${id} is ${state}, although the server would have taken it.`
+}
+
+/** Whether the write was billed and resent, but the host has killed the cron job before each response. */
+function isCutOffAgain({ plan, requests }: World, write: Write): boolean {
+  const { billedAtMs = Infinity, entry } = write
+  const isCutOff = plan.setting.cut?.by.startsWith('kill') && entry?.state === 'sending' && entry.reason === 'in-flight'
+  return isCutOff === true && requests.some((sent) => sent.write === write && sent.atMs > billedAtMs)
 }
 
 /** Whether the history left no chance to deliver the write. */
