@@ -87,22 +87,44 @@ function checkDelays({ plan, writes, periods, line }: World): string[] {
   )
   const all = [...writes.values()]
   const hasBadBacklog = plan.steps.some((step) => step.do === 'write' && step.poison && step.count >= MANY)
-  const delays = all.flatMap(({ poison, calledAtMs, billedAtMs, entry }) => {
+  const slowed = findSlowedWrites(all, operationIds === 'local')
+  const delays = all.flatMap((write) => {
+    const { poison, calledAtMs, billedAtMs, entry } = write
     const untilMs = Math.min(billedAtMs ?? line.nowMs, calledAtMs + 7 * MINUTE_MS)
     const metFault = faults.some((fault) => fault.fromMs < untilMs && fault.untilMs + MAX_RECOVERY_MS > calledAtMs)
     // After an error by chance, a retry waits behind those of a backlog of bad writes. Without a key, that error is the end.
     const isBehindBacklog = hasBadBacklog && (entry?.attemptsBegun ?? 0) > 1
-    return poison || metFault || isBehindBacklog || entry?.state === 'unknown' ? [] : [untilMs - calledAtMs]
+    if (poison || metFault || isBehindBacklog || entry?.state === 'unknown') return []
+    return [{ ms: untilMs - calledAtMs, isSlowed: slowed.has(write) }]
   })
   const mayBeHeld = operationIds === 'local' && all.some(({ poison }) => poison === 'reset' || poison === 'hang')
   const maxMinutes = mayBeHeld ? 6 : 5
-  const countOver = (minutes: number): number => delays.filter((ms) => ms > minutes * MINUTE_MS).length
+  const slow = delays.filter(({ ms, isSlowed }) => ms > MINUTE_MS && !isSlowed).length
+  const late = delays.filter(({ ms }) => ms > maxMinutes * MINUTE_MS).length
   // One write in a hundred says nothing about a handful.
-  const isSlow = delays.length >= 100 && countOver(1) > delays.length / 100
-  if (!isSlow && countOver(maxMinutes) === 0) return []
-  return [
-    `Delayed: of ${delays.length} good writes, ${countOver(1)} took over a minute, ${countOver(maxMinutes)} over ${maxMinutes}.`,
-  ]
+  const isSlow = delays.length >= 100 && slow > delays.length / 100
+  if (!isSlow && late === 0) return []
+  return [`Delayed: of ${delays.length} good writes, ${slow} took over a minute, ${late} over ${maxMinutes}.`]
+}
+
+/**
+ * The writes that may take over a minute: those of the first minute after many failing writes in a row, and with local
+ * IDs those that are held after four in a row have got no response.
+ */
+function findSlowedWrites(all: readonly Write[], hasLocalIds: boolean): Set<Write> {
+  const slowed = new Set<Write>()
+  let failing = 0
+  let unanswered = 0
+  let untilMs = 0
+  for (const write of all) {
+    const { poison, calledAtMs } = write
+    failing = poison ? failing + 1 : 0
+    unanswered = poison === 'reset' || poison === 'hang' ? unanswered + 1 : 0
+    if (failing >= MANY) untilMs = Math.max(untilMs, calledAtMs + MINUTE_MS)
+    if (hasLocalIds && unanswered >= 4) untilMs = calledAtMs + MAX_DELAY_MS
+    if (calledAtMs < untilMs) slowed.add(write)
+  }
+  return slowed
 }
 
 function checkWrite(world: World, write: Write): string | undefined {
