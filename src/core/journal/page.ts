@@ -43,6 +43,7 @@ export class PageJournal {
   get tries(): readonly JournalEntry[] {
     const unstored = this.#unstored
     const stored = this.#stored.filter(({ endpoint, key }) => endpoint === this.#endpoint && !unstored.has(key))
+
     // A try in memory may have been numbered without knowing the stored ones, and the reverse, so compare their times.
     return [...stored, ...unstored.values()].sort((a, b) =>
       unstored.has(a.key) === unstored.has(b.key) ? a.revision - b.revision : a.namedAtMs - b.namedAtMs,
@@ -57,6 +58,7 @@ export class PageJournal {
   /** Updates `tries`. Returns `false` if the store cannot be read and may hold an unknown try. Never rejects. */
   async read(): Promise<boolean> {
     if (!this.#store || this.#isAbandoned) return true
+
     try {
       this.#stored = await withTimeout(this.#store.history(this.#name))
       this.#hasBeenRead = true
@@ -80,7 +82,9 @@ export class PageJournal {
   async write(next: JournalEntry, mayUseMemory: boolean): Promise<boolean> {
     const store = this.#store
     const isNew = next.version === 1
-    const entry = isNew ? { ...next, revision: Math.max(0, ...this.tries.map(({ revision }) => revision)) + 1 } : next
+    const lastRevision = Math.max(0, ...this.tries.map(({ revision }) => revision))
+    const entry = isNew ? { ...next, revision: lastRevision + 1 } : next
+
     const staysInMemory = isNew ? this.#hasFailed : this.#unstored.has(entry.key)
     if (store && !staysInMemory) {
       try {
@@ -92,6 +96,8 @@ export class PageJournal {
           this.#stored = [...this.#stored.filter(({ key }) => key !== entry.key), entry]
           return true
         }
+
+        // Another tab may have stored this version first, or have added a try that already has this revision number.
         await this.read()
         if (this.find(entry)) return false
         if (isNew && !isUnchangedSinceRead(this.#stored, seen)) return await this.write(next, mayUseMemory)
@@ -101,6 +107,7 @@ export class PageJournal {
         this.#hasFailed = true
       }
     }
+
     this.#unstored.set(entry.key, entry)
     return true
   }

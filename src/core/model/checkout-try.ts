@@ -1,7 +1,7 @@
 /**
- * A try is a revision of a charge that `checkoutRoutes` has opened for one click of a shopper. A form is a try whose request
- * only creates the provider's own payment form. Every process on the journal may send or settle a try, so the core has to
- * know these few rules. backend/checkout/ has the others.
+ * A try is one attempt by a customer to pay, which `checkoutRoutes` stores as a revision of a charge. A form is a try whose
+ * request charges nothing, and only creates a payment session: the provider's hosted page or pop-up. Every process on the
+ * journal may send or settle a try, so the core has to know these few rules. backend/checkout/ has the others.
  */
 import { getEntryBase } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
@@ -21,8 +21,9 @@ export function isForm({ kind, fingerprint }: Fingerprinted): boolean {
 }
 
 /**
- * Whether the request for a form has ended without one. The provider may have created it, but no shopper has its link. A
- * form that was handed out can become `unknown` only with the receipt of a payment.
+ * Whether the request to create a payment session got no usable response. The provider may have created the session, but no
+ * customer has its link, so nobody can pay it. A session whose link was returned can become `unknown` only with the receipt
+ * of a payment.
  */
 export function isLostForm(entry: JournalEntry): boolean {
   if (!isForm(entry)) return false
@@ -31,15 +32,17 @@ export function isLostForm(entry: JournalEntry): boolean {
 }
 
 /**
- * Ends a try that has had no effect, so that the shopper is not charged after she has given up. Unlike `canceled`,
+ * Ends a try that has had no effect, so that the customer is not charged after giving up. Unlike `canceled`,
  * `rejected` allows the next revision. The version stays the same.
  */
 export function rejectUnprocessed(entry: JournalEntry, nowMs: number): JournalEntry {
   const { why, status, result = 'unrecorded' } = entry.attempts.at(-1) ?? {}
   const given = entry.state === 'rejected' ? entry.rejection : undefined
+
   let code = given?.code ?? why ?? String(status ?? result)
   if (entry.state === 'pending') code = entry.reason
   if (entry.state === 'canceled') code = entry.by
+
   return {
     ...getEntryBase(entry),
     state: 'rejected',

@@ -1,6 +1,6 @@
 /**
- * The duty to run `onSettled` for an entry's final outcome. It is stored in `notes.onSettled`, in the same write as the
- * entry, so no crash can store a result and lose the duty.
+ * A duty is the record that `onSettled` has to run for an entry's final outcome. It is stored in `notes.onSettled`, in the
+ * same write as the entry. Otherwise a crash between two writes could leave a paid order whose handler never runs.
  */
 import { isFinal } from './entry.ts'
 import type { EntryNotes, JournalEntry } from './entry.ts'
@@ -44,15 +44,21 @@ export function decideNextDuty(
   isWanted: boolean,
 ): Duty | undefined {
   const duty = getDuty(before)
-  if (!before || !duty) return isWanted && !(before && isFinal(before) && isFinal(next)) ? { unseen: true } : undefined
-  if (getDuty(next) && getOutcomeId(before) === getOutcomeId(next)) return undefined
+  if (!before || !duty) {
+    const staysFinal = before && isFinal(before) && isFinal(next)
+    return isWanted && !staysFinal ? { unseen: true } : undefined
+  }
+
+  const isDutyCurrent = getDuty(next) && getOutcomeId(before) === getOutcomeId(next)
+  if (isDutyCurrent) return undefined
+
   // The lease stays, because the handler may still be running for the previous outcome.
   return { unseen: true, ...(duty.lease && { lease: duty.lease }) }
 }
 
 /**
- * Decides what becomes of an entry's duty. A "no" is handled only if `find` reports it for the operation, because an
- * application that hears "no" may release the goods or charge again.
+ * Decides whether an entry's handler runs. It gets a rejection or cancellation only if `find` reports that for the whole
+ * operation, because the application may then release the goods or charge again.
  *
  * @param revisions all revisions of the operation
  */
@@ -61,8 +67,14 @@ export function decideHandling(
   revisions: readonly JournalEntry[],
 ): 'nothing' | 'wait' | 'drop' | 'run' {
   if (!isUnhandled(entry)) return 'nothing'
-  if ([entry, ...revisions].some(({ contradiction }) => contradiction)) return 'wait'
+
+  const isContradicted = [entry, ...revisions].some(({ contradiction }) => contradiction)
+  if (isContradicted) return 'wait'
   if (entry.state === 'succeeded') return 'run'
-  if (revisions.some(({ revision, state }) => revision > entry.revision || state === 'succeeded')) return 'drop'
+
+  // A late "declined" must not mark the order as unpaid after another card has paid it, or while one is being charged.
+  const isOutdated = revisions.some(({ revision, state }) => revision > entry.revision || state === 'succeeded')
+  if (isOutdated) return 'drop'
+
   return chooseDecidingRevision(entry, revisions) ? 'wait' : 'run'
 }

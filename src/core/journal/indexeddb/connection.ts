@@ -12,6 +12,8 @@ import type { JournalFault } from '../../errors.ts'
  */
 const SCHEMA_VERSION = 1
 const VERSION_STEP = 1000
+/** A transaction may take this many times as long as opening the database. */
+const TRANSACTION_TIMEOUT_FACTOR = 4
 // A single object store, because adding one needs an upgrade, for which every open tab must close its connection.
 const STORE = 'entries'
 /** Key of the record that holds the journal's creation time. */
@@ -81,7 +83,7 @@ export function createConnection(name: string, openTimeoutMs: number): Connectio
     try {
       const transaction = database.transaction(STORE, mode, { durability: 'strict' })
       const work = Promise.resolve(callback(transaction.objectStore(STORE)))
-      return await withFreezeSafeTimeout(work, 4 * openTimeoutMs, () => {
+      return await withFreezeSafeTimeout(work, TRANSACTION_TIMEOUT_FACTOR * openTimeoutMs, () => {
         try {
           transaction.abort()
         } catch {
@@ -102,9 +104,11 @@ export function createConnection(name: string, openTimeoutMs: number): Connectio
         return await transact(...work)
       } catch (error) {
         const fault = toUnavailableError(error)
-        // The browser has probably closed the connection. A retry is safe even if the first transaction committed,
-        // because a write only applies if the entry still has the expected version.
-        if (error === fault || fault.fault !== 'unavailable') throw fault
+        const mayBeClosedByBrowser = error !== fault && fault.fault === 'unavailable'
+        if (!mayBeClosedByBrowser) throw fault
+
+        // A retry is safe even if the first transaction committed, because a write only applies if the entry still has
+        // the expected version.
         return transact(...work).catch((again: unknown) => {
           throw toUnavailableError(again)
         })
@@ -124,6 +128,7 @@ function connect(name: string, timeoutMs: number, onGone: () => void): Promise<I
     const open = (version?: number): void => {
       // Throws if there is no indexedDB or a policy forbids it.
       const request = indexedDB.open(name, version)
+
       let whyAborted: DOMException | null = null
       request.onupgradeneeded = () => {
         const { transaction } = request
@@ -131,32 +136,44 @@ function connect(name: string, timeoutMs: number, onGone: () => void): Promise<I
         transaction?.addEventListener('abort', () => {
           whyAborted = transaction.error
         })
+
         const store = request.result.createObjectStore(STORE)
         for (const [index, keyPath] of Object.entries(INDEXES)) store.createIndex(index, keyPath)
         store.put({ bornAtMs: Date.now() } satisfies Meta, META_KEY)
       }
+
       request.onblocked = () => {
         isBlocked = true
       }
       request.onerror = () => reject(toUnavailableError(whyAborted ?? request.error))
+
       request.onsuccess = () => {
         const database = request.result
         const { objectStoreNames: stores, version: found } = database
+
         // The caller has timed out. Close the unused connection, or it would block another tab's upgrade forever.
         if (isLate) return database.close()
+
         // Another tab wants to upgrade or delete the database. It waits until all connections are closed.
         database.onversionchange = onGone
         database.onclose = onGone
-        if (stores.contains(STORE) && found % VERSION_STEP === SCHEMA_VERSION) return resolve(database)
+
+        const hasOurSchema = stores.contains(STORE) && found % VERSION_STEP === SCHEMA_VERSION
+        if (hasOurSchema) return resolve(database)
+
         database.close()
         if (stores.length > 0) return reject(unavailableError(stores.contains(STORE) ? 'newer-format' : 'foreign'))
-        open(found - (found % VERSION_STEP) + VERSION_STEP + SCHEMA_VERSION)
+
+        // The database is empty, and only an upgrade can add our object store.
+        const nextStep = found - (found % VERSION_STEP) + VERSION_STEP
+        open(nextStep + SCHEMA_VERSION)
       }
     }
     open()
   }).catch((error: unknown) => {
     throw toUnavailableError(error)
   })
+
   return withFreezeSafeTimeout(opening, timeoutMs, () => {
     isLate = true
     return isBlocked ? 'blocked' : 'timeout'

@@ -23,22 +23,27 @@ export function withDutyRecord<T extends InsertResult | boolean>(
 ): WriteRequest<T> {
   const duty = getDuty(entry)
   if (!duty) return request
+
   const id: DutyKey = ['duty', entry.endpoint, entry.scope, entry.key]
   const rowId = toRowId(entry)
   const isOwed = isOpen(entry) || isUnhandled(entry)
   const claim = request.claim ?? duty.lease ?? null
+
   return {
     touches: request.touches,
     claim,
     async decide(store, isRetry) {
-      const [result, standing] = await request.decide(store, isRetry)
-      if (typeof result === 'object' ? result.inserted : result) {
+      const [result, storedLease] = await request.decide(store, isRetry)
+      const isWritten = typeof result === 'object' ? result.inserted : result
+      if (isWritten) {
         if (isOwed) store.put(0, id)
         else store.delete(id)
         return [result, claim]
       }
+
+      // Our write lost. Keep the Web Lock if our handler is still running, or another tab would run it a second time.
       const stored: Row | undefined = await promisifyRequest(store.get(rowId))
-      return [result, standing ?? getDuty(stored && tryDecodeRow(stored))?.lease ?? null]
+      return [result, storedLease ?? getDuty(stored && tryDecodeRow(stored))?.lease ?? null]
     },
   }
 }
@@ -55,13 +60,16 @@ export async function listUnhandled(
   const range = IDBKeyRange.bound(after ? JSON.parse(after) : ['duty', ...place], ['duty', ...place, []], true)
   const owed = (await database.use('readonly', (store) => promisifyRequest(store.getAllKeys(range)))) as DutyKey[]
   if (owed.length === 0) return { entries: [], unreadable: 0 }
+
   const open = new Set(
     await database.use('readonly', (store) =>
       promisifyRequest(store.index('open').getAllKeys(IDBKeyRange.bound(place, [...place, []]))),
     ),
   )
   const toId = ([, itsEndpoint, , key]: DutyKey): string => toRowId({ endpoint: itsEndpoint, key })
-  const settled = owed.filter((id) => !open.has(toId(id)) && id[2] === (scope ?? id[2]))
+  const isInScope = ([, , itsScope]: DutyKey): boolean => itsScope === (scope ?? itsScope)
+  const settled = owed.filter((id) => !open.has(toId(id)) && isInScope(id))
+
   // A row is missing if billonce 0.7.0 has pruned it.
   const rows = await getMany<Row | undefined>(settled.slice(0, limit).map(toId), database.use)
   const decoded = rows.filter((row) => row !== undefined).map(tryDecodeRow)

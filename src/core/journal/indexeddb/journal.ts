@@ -51,6 +51,7 @@ export interface IndexedDbOptions {
  */
 export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
   const { core, call, database, changes, openTimeoutMs } = createJournalCore(options)
+
   // A spread would call the `owner` getter, which needs `crypto`.
   return Object.assign(core, {
     durable: true,
@@ -96,6 +97,7 @@ export function createJournalCore(options: IndexedDbOptions): JournalCore {
   /** Tracks a call so that `close` can wait for it. Rejects once the journal is closing. */
   async function call<T>(work: () => Promise<T>): Promise<T> {
     if (closing) throw new JournalUnavailableError('The journal is closed; create a new one.', { fault: 'closed' })
+
     const result = work()
     calls.add(result)
     try {
@@ -150,6 +152,7 @@ function prepareInsert(entry: JournalEntry, seen: readonly Seen[]): WriteRequest
   const row = toIndexedRow(entry)
   const name = { ...entry }
   const { claim } = entry
+
   return {
     touches: listTouchedIds(row),
     claim,
@@ -158,14 +161,19 @@ function prepareInsert(entry: JournalEntry, seen: readonly Seen[]): WriteRequest
         promisifyRequest(store.index('family').getAll([row.scope, row.kind, row.operationId])),
         get(toRowId(row), joinTransaction(store)),
       ])
+
       // If the stored row is exactly ours, the first transaction committed although it reported a failure.
       if (isRetry && ownRow?.text === row.text) return [{ inserted: true }, claim]
+
+      // Another tab may have added or changed a revision since the caller checked that a new one is safe to send.
       const rows = family.filter((other) => toRowId(other) !== toRowId(row))
       const found = rows.map(decodeIndexedRow).filter((other) => isSameOperation(other, name))
+
       // Never overwrite an entry with the same endpoint and key, even if it is listed in `seen`.
       const existing = ownRow && decodeIndexedRow(ownRow)
       if (existing) found.push(existing)
       if (existing || !isUnchangedSinceRead(found, seen)) return [{ inserted: false, found }, existing?.claim ?? null]
+
       store.put(row, toRowId(row))
       return [{ inserted: true }, claim]
     },
@@ -175,15 +183,21 @@ function prepareInsert(entry: JournalEntry, seen: readonly Seen[]): WriteRequest
 function prepareReplace(entry: JournalEntry): WriteRequest<boolean> {
   const row = toIndexedRow(entry)
   const { version, claim } = entry
+
   return {
     touches: listTouchedIds(row),
     claim,
     async decide(store, isRetry) {
       const stored = await get<Row>(toRowId(row), joinTransaction(store))
       if (!stored) return [false, null]
+
+      // If the stored row is exactly ours, the first transaction committed although it reported a failure.
       if (isRetry && stored.text === row.text) return [true, claim]
+
       const existing = decodeIndexedRow(stored)
-      if (existing.version !== version - 1) return [false, existing.claim]
+      const hasChangedSinceRead = existing.version !== version - 1
+      if (hasChangedSinceRead) return [false, existing.claim]
+
       store.put(row, toRowId(row))
       return [true, claim]
     },
@@ -194,17 +208,21 @@ function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> 
   const removals = entries.map((entry) => ({ id: toRowId(entry), version: entry.version }))
   const latest = new Map<string, number>()
   for (const { kind, namedAtMs } of entries) latest.set(kind, Math.max(latest.get(kind) ?? 0, namedAtMs))
+
   return {
     touches: [...entries.flatMap(listTouchedIds), ...Array.from(latest.keys(), (kind) => PRUNED_PREFIX + kind)],
     claim: null,
     async decide(store, isRetry) {
       const ids = removals.map(({ id }) => id)
       const stored = await getMany<Row | undefined>(ids, joinTransaction(store))
+
       // Either the first transaction committed, or another tab has removed the same entries. Both count as success.
       if (isRetry && stored.every((row) => row === undefined)) return [true, null]
-      const isThere = (row: Row | undefined, index: number): boolean =>
+
+      const isUnchanged = (row: Row | undefined, index: number): boolean =>
         row !== undefined && decodeIndexedRow(row).version === removals[index]?.version
-      if (!stored.every(isThere)) return [false, null]
+      if (!stored.every(isUnchanged)) return [false, null]
+
       // Advance the `knowsSinceMs` cutoff before deleting, so that nothing is deleted if a `put` throws. A cutoff that
       // has advanced without the deletion is safe: the journal only claims a shorter history than it has.
       for (const [kind, latestMs] of latest) {
@@ -212,6 +230,7 @@ function prepareRemove(entries: readonly JournalEntry[]): WriteRequest<boolean> 
         const record: PrunedRecord = { latestMs: Math.max(before?.latestMs ?? 0, latestMs) }
         store.put(record, PRUNED_PREFIX + kind)
       }
+
       for (const id of ids) store.delete(id)
       return [true, null]
     },

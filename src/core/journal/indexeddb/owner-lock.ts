@@ -45,10 +45,11 @@ export function createOwnerLock(): OwnerLock {
   let free = (): void => {}
   let listening: AbortController | undefined
 
-  const ask = (): Promise<void> => {
+  const lock = (): Promise<void> => {
     acquired ??= new Promise<void>((granted) => {
       const locks = getWebLocks()
       if (!locks) return granted()
+
       const freed = new Promise<void>((resolve) => {
         free = resolve
       })
@@ -57,6 +58,8 @@ export function createOwnerLock(): OwnerLock {
         granted()
         return freed
       })
+
+      // If the browser revokes the lock, the next lease has to request it again, unless a newer request already exists.
       const ownRelease = free
       const lost = (): void => {
         if (free === ownRelease) acquired = undefined
@@ -66,29 +69,31 @@ export function createOwnerLock(): OwnerLock {
     })
     return acquired
   }
-  const leave = (): void => {
+
+  const unlock = (): void => {
     acquired = undefined
     free()
   }
-  const come = (): void => void ask()
+  const relock = (): void => void lock()
   const release = (): void => {
     claims.clear()
     listening?.abort()
     listening = undefined
-    leave()
+    unlock()
   }
+
   return {
     hold(id) {
       claims.add(id)
       if (!listening && typeof document !== 'undefined') {
         listening = new AbortController()
         const { signal } = listening
-        addEventListener('pagehide', leave, { signal })
-        addEventListener('pageshow', come, { signal })
-        document.addEventListener('freeze', leave, { signal })
-        document.addEventListener('resume', come, { signal })
+        addEventListener('pagehide', unlock, { signal })
+        addEventListener('pageshow', relock, { signal })
+        document.addEventListener('freeze', unlock, { signal })
+        document.addEventListener('resume', relock, { signal })
       }
-      return ask()
+      return lock()
     },
     dropLease(id) {
       if (claims.delete(id) && claims.size === 0) release()
@@ -104,6 +109,7 @@ export function createOwnerLock(): OwnerLock {
 export async function isOwnerGone(owner: string): Promise<boolean> {
   const locks = getWebLocks()
   if (!locks || owner === getRealmOwner() || !owner.startsWith(PREFIX)) return false
+
   const { held } = await locks.query()
   return held !== undefined && !held.some((lock) => lock.name === owner)
 }

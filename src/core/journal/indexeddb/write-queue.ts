@@ -52,14 +52,15 @@ export class WriteQueue {
       await this.#database.open()
       await withFreezeSafeTimeout(this.#lock.hold(id), this.#timeoutMs).catch(() => {})
     }
+
     return new Promise<T>((resolve, reject) => {
       this.#queue.push({
         touches,
         run: async (store, isRetry) => {
           try {
-            const [result, standing] = await decide(store, isRetry)
+            const [result, storedLease] = await decide(store, isRetry)
             return () => {
-              if (!isOwnLease(standing)) this.#lock.dropLease(id)
+              if (!isOwnLease(storedLease)) this.#lock.dropLease(id)
               resolve(result)
             }
           } catch (error) {
@@ -83,23 +84,26 @@ export class WriteQueue {
     while (this.#queue.length > 0) {
       let batch: QueuedWrite[] | undefined
       try {
-        const answers = await this.#database.use('readwrite', async (store) => {
+        const settlers = await this.#database.use('readwrite', async (store) => {
           const isRetry = batch !== undefined
           // Take the batch only now, to include writes that were queued while the database was opening.
           batch ??= this.#takeBatch()
-          const answers = Promise.all(batch.map((step) => step.run(store, isRetry)))
+          const settlers = Promise.all(batch.map((write) => write.run(store, isRetry)))
+
           // A successful request can still be rolled back, so wait for the transaction to complete.
           await promisifyRequest(store.transaction)
-          return answers
+          return settlers
         })
-        for (const answer of answers) answer()
+        for (const settle of settlers) settle()
       } catch (error) {
-        const steps = batch ?? this.#queue.splice(0)
-        if (steps.length > 1 && error instanceof JournalUnavailableError && error.fault === 'full') {
-          this.#queue.unshift(...steps)
-          this.#unbatchedCount = steps.length
+        const writes = batch ?? this.#queue.splice(0)
+        const isFull = error instanceof JournalUnavailableError && error.fault === 'full'
+        if (isFull && writes.length > 1) {
+          // Retry them one by one, so that one large write does not fail the small ones that still fit.
+          this.#queue.unshift(...writes)
+          this.#unbatchedCount = writes.length
         } else {
-          for (const step of steps) step.reject(error)
+          for (const write of writes) write.reject(error)
         }
       }
     }
@@ -115,15 +119,17 @@ export class WriteQueue {
       this.#unbatchedCount -= 1
       return this.#queue.splice(0, 1)
     }
+
     const touched = new Set<string>()
     const batch: QueuedWrite[] = []
     const rest: QueuedWrite[] = []
-    for (const step of this.#queue) {
-      const isFree = !step.touches.some((name) => touched.has(name))
-      for (const name of step.touches) touched.add(name)
-      if (isFree) batch.push(step)
-      else rest.push(step)
+    for (const write of this.#queue) {
+      const isFree = !write.touches.some((name) => touched.has(name))
+      for (const name of write.touches) touched.add(name)
+      if (isFree) batch.push(write)
+      else rest.push(write)
     }
+
     this.#queue = rest
     return batch
   }

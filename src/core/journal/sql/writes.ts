@@ -40,12 +40,15 @@ export async function insertEntry(
   const name = [entry.operationId, entry.kind, entry.scope, entry.subject]
   const key = [entry.key, entry.endpoint]
   const values = [...listChangingValues(entry, text), ...key, ...name, seen.length, encodeVersions(seen), ...name]
+
   for (let tries = 1; ; tries++) {
     const { changes, isInDoubt } = await database.write(INSERT, values)
     if (changes > 0) return { inserted: true }
+
     const rows = await selectRows(database, `(${SAME_OPERATION}) OR (${SAME_KEY})`, [...name, ...key])
-    // If the stored entry is exactly ours, an earlier try was committed and only its response was lost.
+    // If the stored entry is exactly ours, an earlier INSERT was committed and only its response was lost.
     if (isInDoubt && rows.some((row) => row['entry'] === text)) return { inserted: true }
+
     const found = rows.map(decodeRow)
     const isKeyTaken = found.some((other) => other.key === entry.key && other.endpoint === entry.endpoint)
     // If no stored entry conflicts, the one that blocked the INSERT was pruned before the SELECT, so try again.
@@ -58,8 +61,14 @@ export async function replaceEntry(database: Database, entry: JournalEntry): Pro
   const text = encodeEntry(entry)
   const key = [entry.key, entry.endpoint]
   const values = [...listChangingValues(entry, text), ...key, entry.version - 1]
+
   const { changes, isInDoubt } = await database.write(REPLACE, values)
-  return changes > 0 || (isInDoubt && (await selectRows(database, SAME_KEY, key))[0]?.['entry'] === text)
+  if (changes > 0) return true
+  if (!isInDoubt) return false
+
+  // If the stored entry is exactly ours, an earlier UPDATE was committed and only its response was lost.
+  const [row] = await selectRows(database, SAME_KEY, key)
+  return row?.['entry'] === text
 }
 
 /**
@@ -68,11 +77,18 @@ export async function replaceEntry(database: Database, entry: JournalEntry): Pro
  */
 export async function removeEntries(database: Database, entries: readonly JournalEntry[]): Promise<boolean> {
   if (entries.length === 0) return true
+
   const versions = encodeVersions(entries)
-  for (const mark of listLatestByKind(entries))
-    if ((await database.write(MARK_FORGOTTEN, [...mark, versions, entries.length])).changes === 0) return false
+  for (const mark of listLatestByKind(entries)) {
+    const marked = await database.write(MARK_FORGOTTEN, [...mark, versions, entries.length])
+    if (marked.changes === 0) return false
+  }
+
   const { changes, isInDoubt } = await database.write(REMOVE, [versions, versions, entries.length])
-  if (changes > 0 || !isInDoubt) return changes > 0
+  if (changes > 0) return true
+  if (!isInDoubt) return false
+
+  // An earlier DELETE got no response. It counts as committed if the entries are gone.
   const hasListedKey = '(key, endpoint) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?))'
   return (await selectRows(database, hasListedKey, [versions])).length === 0
 }
