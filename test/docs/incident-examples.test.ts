@@ -1,0 +1,162 @@
+/** Runs the examples of the pages on retries, results and incidents, and compares their output with the page's. */
+import { writeFileSync } from 'node:fs'
+import { format } from 'node:util'
+import { createBillingClient, memoryJournal } from 'billonce'
+import type { BillingClient, BillingClientOptions, ChargeParams } from 'billonce'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createFakeApi, loseResponse, status } from 'billonce/testing'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { billonce, temporaryFolder } from '../cli/cli.ts'
+import type { Folder } from '../cli/cli.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { BASE_URL, pass, setUp, settled, virtualTime } from '../support/world.ts'
+import { createKillable } from './killable.ts'
+import { blocksOf, textOf } from './markdown.ts'
+import { runBlock } from './run-block.ts'
+
+inlineSqliteThread()
+
+/** Returns the output that a page shows in the block with `marker`. */
+function readOutput(page: string, marker: string): string {
+  const block = blocksOf(textOf(page), 'text').find(({ code }) => code.includes(marker))
+  return block?.code ?? expect.fail(`${page} shows no output with ${marker}.`)
+}
+
+describe('the programs', () => {
+  virtualTime()
+
+  let lines: string[]
+  const console = { log: (...values: unknown[]) => void lines.push(format(...values)) }
+  beforeEach(() => {
+    lines = []
+  })
+
+  test('failures.md: three requests charge once', async () => {
+    const scope = { createBillingClient, memoryJournal, createFakeApi, loseResponse, status, console }
+    await settled(runBlock('docs/failures.md', 'createFakeApi(', scope, 'billing.close()'))
+
+    expect(lines.join('\n')).toBe(readOutput('docs/failures.md', 'outcome:'))
+  })
+
+  test('results.md: the order ships after the call has returned', async () => {
+    const api = createFakeApi({ faults: [status(429, { request: 1 })] })
+    const shipOrder = (id: string) => console.log('shipped', id)
+    const scope = { ...createKillable(memoryJournal(), api.fetch), shipOrder, console }
+
+    const markers = ['onSettled', 'the call returned']
+    const billing = await settled(runBlock<BillingClient>('docs/results.md', markers, scope, 'billing'))
+    await pass(5 * MINUTE_MS)
+    await settled(billing.close())
+
+    expect(lines.join('\n')).toBe(readOutput('docs/results.md', 'the call returned'))
+    expect(api.ledger.effects).toHaveLength(1)
+  })
+
+  test('backlogs.md: resume() sends the whole backlog', async () => {
+    let isDown = true
+    const { billing, receiver } = setUp({ receiver: { faults: [status(503, { when: () => isDown })] } })
+    const record = (job: number) =>
+      billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: `job-${job}`, background: true })
+    billing.start()
+    await settled(Promise.all(Array.from({ length: 200 }, (_, job) => record(job))))
+    await pass(10 * MINUTE_MS)
+
+    isDown = false
+    await settled(runBlock('docs/backlogs.md', 'resume(', { billing, console }, 'billing.close()'))
+
+    expect(lines.join('\n')).toBe(readOutput('docs/backlogs.md', 'total:'))
+    expect(receiver.ledger.effects).toHaveLength(200)
+  })
+
+  test.each([
+    ['without', 0],
+    ['with', 1],
+  ])('limits.md: repeats on empty journals, %s eventAtMs', async (variant, column) => {
+    const { receiver: fake, another } = setUp()
+    const time = variant === 'with' ? { eventAtMs: Date.now() } : {}
+
+    for (const pauseMs of [0, HOUR_MS, 2 * DAY_MS]) {
+      await pass(pauseMs)
+      const client = another({ journal: memoryJournal() })
+      const charge = (params: ChargeParams, options: { operationId: string }) =>
+        client.charge(params, { ...options, ...time })
+      await settled(runBlock('docs/limits.md', 'billing.charge(', { billing: { charge }, fake, console }, 'undefined'))
+      await settled(client.close())
+    }
+
+    const rows = textOf('docs/limits.md').match(/^\| (?:the first|an hour later|two days later) \|.*/gm)
+    expect(lines).toEqual(rows?.map((row) => row.match(/\w+ \d/g)?.[column]))
+  })
+})
+
+describe('the commands', () => {
+  let folder: Folder
+
+  beforeEach(() => {
+    folder = temporaryFolder()
+    vi.useFakeTimers({ toFake: ['Date'] })
+  })
+  afterEach(() => {
+    vi.useRealTimers()
+    vi.unstubAllGlobals()
+    folder.remove()
+  })
+
+  async function runApp(options: Partial<BillingClientOptions>, work: (billing: BillingClient) => Promise<unknown>) {
+    const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
+    const billing = createBillingClient({ baseUrl: BASE_URL, scope: 'my-shop/live', journal, ...options })
+    await work(billing)
+    await billing.close()
+    await journal.close()
+  }
+
+  function runCommand(...args: string[]) {
+    return billonce([...args, '--journal', folder.file('journal.sqlite')])
+  }
+
+  /** Runs the page's first command with `marker`. */
+  function runCommandOf(page: string, marker: string) {
+    const commands = textOf(page).match(/(?<=^npx billonce ).*/gm)
+    const words = commands?.find((command) => command.includes(marker))?.match(/'.*?'|\S+/g) ?? []
+    return runCommand(...words.map((word) => (word.endsWith('.js') ? folder.file(word) : word.replaceAll("'", ''))))
+  }
+
+  test('unknown.md: a recorded receipt ends the alert of yesterday’s charge', async () => {
+    const page = 'docs/unknown.md'
+    const api = createFakeApi({ faults: [loseResponse({ request: 1 })] })
+    const options = { fetch: api.fetch, retry: { maxAttempts: 1 } }
+    await runApp(options, (billing) => billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-991' }))
+    vi.advanceTimersByTime(DAY_MS + HOUR_MS)
+    await runApp(options, (billing) => billing.resume())
+
+    expect((await runCommand('alerts')).stdout).toContain(readOutput(page, 'ALERT'))
+    expect((await runCommandOf(page, 'show')).stdout).toContain('window-over')
+    expect((await runCommandOf(page, '--applied')).stdout).toContain(readOutput(page, 'is now'))
+
+    expect((await runCommand('alerts')).code).toBe(0)
+    expect(api.ledger.effects).toHaveLength(1)
+  })
+
+  test('alerts.md: a bulk retry bills the two rejected events', async () => {
+    const page = 'docs/alerts.md'
+    const api = createFakeApi({ faults: [status(400, { times: 2, body: { error: { code: 'unknown_meter' } } })] })
+    vi.stubGlobal('fetch', api.fetch)
+    writeFileSync(folder.file('billonce.config.js'), `export default { baseUrl: '${BASE_URL}' }`)
+    await runApp({ fetch: api.fetch }, async (billing) => {
+      for (const operationId of ['job-7', 'job-8']) {
+        await billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId, background: true })
+        await billing.resume()
+        vi.advanceTimersByTime(1)
+      }
+    })
+    vi.advanceTimersByTime(5000)
+
+    expect((await runCommandOf(page, 'alerts')).stdout).toContain(readOutput(page, 'ALERT'))
+    await runCommandOf(page, '--dry-run')
+    expect(api.ledger.effects).toHaveLength(0)
+
+    expect((await runCommandOf(page, 'fixed the meter')).stdout).toContain(readOutput(page, 'WRITES'))
+    expect(api.ledger.effects).toHaveLength(2)
+  })
+})
