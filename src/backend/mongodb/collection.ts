@@ -10,6 +10,10 @@ const BSON_OPTIONS = { promoteValues: true }
 /**
  * These override the connection's defaults. With `w: 1`, a failover loses writes, and without `j`, so does a crash:
  * https://www.mongodb.com/docs/manual/reference/write-concern/
+ *
+ * A standalone server can still lose its last writes (seen in 8.3.7). For a majority, MongoDB only starts the disk flush,
+ * and relies on the wait for replication to cover it. It waits for the flush itself only with `w: 1`. See
+ * `waitForWriteConcern` in https://github.com/mongodb/mongo/blob/master/src/mongo/db/write_concern.cpp
  */
 const WRITE_OPTIONS = { ...BSON_OPTIONS, writeConcern: { w: 'majority', j: true, wtimeout: 5000 } }
 /** What this reads is never rolled back: https://www.mongodb.com/docs/manual/reference/read-concern-majority/ */

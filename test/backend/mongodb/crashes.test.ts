@@ -54,6 +54,20 @@ async function runWorkers(shop: World & { url: string }, workers: readonly (read
   return { baseUrl: api.url, exits: await Promise.all(exits) }
 }
 
+/** Charges all orders, and returns how many requests were sent before the server could flush their entries to disk. */
+async function countSentBeforeFlush(shop: World, admin: mongo.Db): Promise<number> {
+  await shop.journal.countOpen()
+  await admin.command({ configureFailPoint: 'pauseJournalFlusherBeforeFlush', mode: 'alwaysOn' })
+
+  const charging = chargeAll(shop, ORDERS)
+  await Promise.race([charging, sleep(3000)])
+  const sent = shop.receiver.ledger.requests.length
+
+  await admin.command({ configureFailPoint: 'pauseJournalFlusherBeforeFlush', mode: 'off' })
+  await charging
+  return sent
+}
+
 describe('a standalone server', () => {
   let server: MongoServer
   beforeAll(async () => void (server = await startMongod()))
@@ -73,8 +87,50 @@ describe('a standalone server', () => {
     await expectBilledOnce(shop, ['unsent', 'sent'])
   })
 
-  test('loses nothing when it is killed', async () => {
+  // The next two tests show a limit in docs/journals.md: a kill can lose a standalone server's last writes.
+  test('confirms writes before it has flushed them, in MongoDB 8.3.7', async ({ skip }) => {
+    await using client = await mongoose.mongo.MongoClient.connect(server.url)
+    const { version } = await client.db('admin').command({ buildInfo: 1 })
+    skip(version !== '8.3.7', 'Other versions were not checked.')
+
     const shop = await openShop(`${newMongoUrl(server)}?${WEAK}`)
+    expect(await countSentBeforeFlush(shop, client.db('admin'))).toBeGreaterThan(0)
+  })
+
+  test('has every order again, billed once, when the calls are repeated after a kill', async () => {
+    const shop = await openShop(`${newMongoUrl(server)}?${WEAK}`)
+    await chargeAll(shop, ORDERS.slice(0, 10))
+    await Promise.all([chargeAll(shop, ORDERS.slice(10)), server.crash().then(() => server.start())])
+
+    await chargeAll({ ...shop, billing: shop.another() }, ORDERS)
+    await expectBilledOnce(shop, ORDERS)
+  })
+})
+
+describe('a replica set of one', () => {
+  let server: MongoServer
+  let client: mongo.MongoClient
+
+  beforeAll(async () => {
+    server = await startMongod(['--replSet', 'set', '--oplogSize', '50'])
+    client = await mongoose.mongo.MongoClient.connect(server.url, { directConnection: true })
+    const admin = client.db('admin')
+    await admin.command({ replSetInitiate: { _id: 'set', members: [{ _id: 0, host: `127.0.0.1:${server.port}` }] } })
+    await vi.waitUntil(async () => (await admin.command({ hello: 1 }))['isWritablePrimary'], PATIENT)
+  })
+  afterAll(async () => {
+    await client?.close()
+    await server?.stop()
+  })
+
+  test('sends nothing until the entry is flushed to disk', async () => {
+    const shop = await openShop(`${newMongoUrl(server)}?directConnection=true&${WEAK}`)
+    expect(await countSentBeforeFlush(shop, client.db('admin'))).toBe(0)
+    await expectBilledOnce(shop, ORDERS)
+  })
+
+  test('loses nothing when it is killed', async () => {
+    const shop = await openShop(`${newMongoUrl(server)}?directConnection=true&${WEAK}`)
     await chargeAll(shop, ORDERS.slice(0, 10))
     await Promise.all([chargeAll(shop, ORDERS.slice(10)), server.crash().then(() => server.start())])
     await expectBilledOnce(shop, ORDERS)
