@@ -118,9 +118,10 @@ describe('a client', () => {
   const onSettled = { charge() {} }
 
   async function openClient(options: { onSettled?: typeof onSettled }) {
+    const place = { endpoint, scope: crypto.randomUUID() }
     const billing = createBillingClient({
       baseUrl: endpoint,
-      scope: crypto.randomUUID(),
+      scope: place.scope,
       credentials: {},
       journal: mongoJournal(client.db()),
       fetch: () => Promise.resolve(Response.json({ id: 'ch_1', status: 'succeeded', ...price })),
@@ -128,6 +129,9 @@ describe('a client', () => {
     })
     onTestFinished(() => billing.close())
     await billing.charge(price, { operationId: 'first' })
+
+    // A handler's success is stored after the call has returned. That write must not count towards the next profile.
+    await expect.poll(() => journal.listUnhandled?.(place, 1), { timeout: 30_000 }).toMatchObject({ entries: [] })
     return billing
   }
 
@@ -136,7 +140,12 @@ describe('a client', () => {
     ['three commands with onSettled', 3, { onSettled }],
   ])('charges with %s', async (_, commands, options) => {
     const billing = await openClient(options)
-    const cost = await profile(() => billing.charge(price, { operationId: 'second' }))
+    const cost = await profile(async () => {
+      const outcome = await billing.charge(price, { operationId: 'second' })
+      // This waits until the handler's success is stored.
+      await billing.close()
+      return outcome
+    })
     expect(cost).toMatchObject({ result: { status: 'succeeded' }, commands, examined: 1 })
   })
 
