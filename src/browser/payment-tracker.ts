@@ -5,7 +5,7 @@
 import { WAIT_ENDED } from '../core/async.ts'
 import { exponentialMs } from '../core/backoff.ts'
 import { writeLog } from '../core/model/logger.ts'
-import { assertKnownOptions } from '../core/model/option-readers.ts'
+import { assertKnownPageOptions } from '../core/model/option-readers.ts'
 import { mustBe } from '../core/errors.ts'
 import { callListener } from '../core/events.ts'
 import type { ChargeParams } from '../core/model/builtin-writes.ts'
@@ -54,7 +54,7 @@ export class PaymentTracker {
    * @throws {InvalidInputError} an option is invalid
    */
   constructor(options: PaymentOptions, onIdle?: () => void) {
-    assertKnownOptions(options, ['url', 'order', 'cookies', 'locale', 'messages', 'fetch', 'journal'], '')
+    assertKnownPageOptions(options, ['url', 'order', 'cookies', 'locale', 'messages', 'fetch', 'journal'])
     const { url, journal } = options
     // The second pattern finds another scheme than http(s), a user name, a query or a fragment.
     const isUrl =
@@ -118,7 +118,7 @@ export class PaymentTracker {
 
   async #sendTry(params: ChargeParams): Promise<void> {
     try {
-      assertKnownOptions(params, ['amount', 'currency', 'paymentMethod', 'customer', 'description', 'metadata'], '')
+      assertKnownPageOptions(params, ['amount', 'currency', 'paymentMethod', 'customer', 'description', 'metadata'])
       const session = this.#session ?? this.#start()
       this.#tries += 1
       this.#polls = 0

@@ -91,7 +91,7 @@ describe('while revision 1 is unknown', () => {
     const error = await refusalOf(billing.charge(otherCard, second))
     expect(error).toMatchObject({ reason: 'earlier-revision-open', entry: { key, state: 'unknown' } })
     expect(error.message).toContain(key)
-    expect(error.message).toMatch(/revision 1 is unknown and may have worked.*settle it first/)
+    expect(error.message).toMatch(/revision 1 is unknown and may have worked.*recordEvidence/)
   })
 
   test('allows revision 2 if revision 1 is confirmed as failed, and returns revision 1 if it was charged', async () => {

@@ -73,7 +73,7 @@ test('defers a charge while connections are refused, and cancels it after 23 hou
   const receiver = createFakeApi()
   const outage = outageOf(receiver)
   const { billing } = setUp({ client: { fetch: outage.fetch } })
-  const hint = 'The last attempt got no response: ECONNREFUSED.'
+  const hint = expect.stringMatching(/ECONNREFUSED.*baseUrl/)
   const notSent = { status: 'deferred', reason: 'not-sent', attempts: 5, hint }
   expect(await settled(billing.charge(coffee, options))).toMatchObject(notSent)
   await pass(22 * HOUR_MS)

@@ -28,6 +28,12 @@ const CALL_OPTIONS = [
   'volatileFields',
 ] as const satisfies readonly (keyof WriteOptions)[]
 
+const OPTION_ALTERNATIVES = {
+  apiKey: 'credentials in createBillingClient',
+  headers: 'credentials in createBillingClient',
+  timeout: 'deadlineMs',
+}
+
 /**
  * Validates a call's options and parameters.
  *
@@ -41,7 +47,7 @@ export function readCall(
 ): { call: Call; signal: AbortSignal | undefined; deadlineMs: number | undefined } {
   const hasOptions = typeof options === 'object' && (options as unknown) !== null
   mustBe(hasOptions, 'options', "an object with an operationId, such as { operationId: 'order-991' }")
-  assertKnownOptions(options, CALL_OPTIONS, '')
+  assertKnownOptions(options, CALL_OPTIONS, '', OPTION_ALTERNATIVES)
   const { revision, eventAtMs, idempotencyKey, signal, deadlineMs, sendBeforeMs } = options
 
   const volatileFields = options.volatileFields ?? []

@@ -216,13 +216,20 @@ const CLIENT_OPTIONS = [
   'writes',
 ] as const satisfies readonly (keyof BillingClientOptions)[]
 
+const OPTION_ALTERNATIVES = {
+  apiKey: "credentials, such as { authorization: 'Bearer …' }",
+  headers: 'credentials, which takes headers',
+  timeout: 'retry.attemptTimeoutMs for one attempt, or retry.deadlineMs for a whole call',
+  maxRetries: 'retry.maxAttempts, which counts the first attempt too',
+}
+
 /**
  * Validates a client's options and applies the defaults. Opens no file, database or timer.
  *
  * @throws {InvalidInputError} with the name of the invalid option
  */
 export function readOptions(options: BillingClientOptions): Settings {
-  assertKnownOptions(options, CLIENT_OPTIONS, '')
+  assertKnownOptions(options, CLIENT_OPTIONS, '', OPTION_ALTERNATIVES)
 
   const baseUrl = readBaseUrl(options.baseUrl)
   const dialects = [options.dialect === undefined ? DEFAULT_DIALECT : options.dialect].flat().map(readDialect)

@@ -39,8 +39,10 @@ export function readHeaders(
     if (lower === keyHeaderName.toLowerCase() || RESERVED_HEADERS.includes(lower)) {
       throwInvalid(`${field}.${lower}`, 'belongs to the stored request and cannot be set')
     }
+    mustBe(typeof value === 'string', `${field}.${lower}`, 'a string')
+
     // Trim the value, because an auth token that was read from a file often ends in a line break.
-    const text = typeof value === 'string' ? value.trim() : '\n'
+    const text = value.trim()
     if (!HEADER_NAME.test(lower) || !HEADER_VALUE.test(text))
       throwInvalid(`${field}.${lower}`, 'has a line break or is not a valid header value')
     read[lower] = text

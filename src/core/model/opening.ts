@@ -1,5 +1,6 @@
 /** Decides whether a call creates a new entry, continues a stored one, or conflicts with it. */
 import { describeOperation, OperationConflictError, RevisionRefusedError } from '../errors.ts'
+import { CONFIRM_REJECTION } from './advice.ts'
 import { isCheckoutTry, isForm } from './checkout-try.ts'
 import { getQuietAtMs, isDeliverable, isPastSendBefore, toEntryGlimpse } from './entry.ts'
 import type { DeliverableEntry, JournalEntry } from './entry.ts'
@@ -101,7 +102,7 @@ function decideByOperationId(
 
 function decideExistingRevision(existing: JournalEntry, wanted: Wanted, nowMs: number): Opening {
   const hasOtherKey = wanted.idempotencyKey !== undefined && wanted.idempotencyKey !== existing.key
-  if (hasOtherKey) throw createConflictError(existing, ['idempotencyKey'])
+  if (hasOtherKey) throw createConflictError(existing, ['idempotencyKey'], 'To continue it, omit idempotencyKey.')
 
   // A canceled entry has had no effect, so it may be reopened, even with a different body. An entry past its send
   // deadline counts as canceled, even if that is not stored yet.
@@ -111,7 +112,7 @@ function decideExistingRevision(existing: JournalEntry, wanted: Wanted, nowMs: n
 
   const volatileFields = [...existing.volatileFields, ...wanted.volatileFields]
   const fields = findDifferingFields(existing.fingerprint, wanted.fingerprint, volatileFields, wanted.asked)
-  if (fields.length > 0) throw createConflictError(existing, fields)
+  if (fields.length > 0) throw createConflictError(existing, fields, adviseOnOtherParams(existing, fields, wanted))
 
   return isDeliverable(existing) ? { kind: 'deliver', entry: existing } : { kind: 'answer', entry: existing }
 }
@@ -126,10 +127,15 @@ function decideNextRevision(
   // The server would treat a revision with an earlier revision's key as a retry of that one.
   const key = wanted.idempotencyKey ?? deriveKey(wanted, revision)
   const sameKey = revisions.find((entry) => entry.key === key)
-  if (sameKey) throw createConflictError(sameKey, ['idempotencyKey', 'revision'])
+  if (sameKey)
+    throw createConflictError(sameKey, ['idempotencyKey', 'revision'], 'A new revision needs a new idempotencyKey.')
 
   if (revision < latest.revision) {
-    throw createRevisionError(latest, 'not-the-next', `the journal already has revision ${latest.revision}`)
+    throw createRevisionError(
+      latest,
+      'not-the-next',
+      `the journal already has revision ${latest.revision}; omit revision to continue that one`,
+    )
   }
 
   // An earlier revision that is not rejected may take effect as well as the new one. The exception is a checkout's
@@ -141,35 +147,49 @@ function decideNextRevision(
     throw createRevisionError(
       blocking,
       'earlier-revision-canceled',
-      `revision ${blocking.revision} was canceled; pass reopen: true to send it`,
+      `revision ${blocking.revision} was canceled; to send it, pass revision: ${blocking.revision} and reopen: true`,
+    )
+  }
+  if (blocking?.state === 'pending') {
+    throw createRevisionError(
+      blocking,
+      'earlier-revision-open',
+      `revision ${blocking.revision} is waiting to be sent; to replace it, cancel it, then pass revision: ${blocking.revision} and reopen: true`,
     )
   }
   if (blocking) {
     throw createRevisionError(
       blocking,
       'earlier-revision-open',
-      `revision ${blocking.revision} is ${blocking.state} and may have worked; settle it first${suggestKeyFirst(blocking, wanted)}`,
+      `revision ${blocking.revision} is ${blocking.state} and may have worked; wait for its result, or look it up and call recordEvidence${suggestKeyFirst(blocking, wanted)}`,
     )
   }
 
-  // A rejection that the server did not store under the key says nothing about another device's attempts.
-  const mayHaveSucceededElsewhere =
-    latest.state === 'rejected' && !latest.rejection.behindKey && wanted.names === 'shared'
-  if (mayHaveSucceededElsewhere) {
+  if (mayHaveSucceededElsewhere(latest, wanted)) {
     throw createRevisionError(
       latest,
       'unrecorded-refusal',
-      `an attempt from another device may have worked; look it up, and record "not applied" as evidence${suggestKeyFirst(latest, wanted)}`,
+      `the rejection may not cover all attempts; ${CONFIRM_REJECTION}${suggestKeyFirst(latest, wanted)}`,
     )
   }
 
   // If the server forgets a rejected key, an earlier attempt that is still in flight may succeed.
   const freeAtMs = wanted.keepsRejections || isForm(latest) ? 0 : getQuietAtMs(latest)
   if (nowMs < freeAtMs) {
-    throw createRevisionError(latest, 'too-soon', 'the server may still be processing an attempt', freeAtMs - nowMs)
+    throw createRevisionError(
+      latest,
+      'too-soon',
+      'the server may still be processing an attempt; call again after retryAfterMs',
+      freeAtMs - nowMs,
+    )
   }
 
   return { kind: 'open', revision }
+}
+
+/** A rejection that the server did not store under the key says nothing about another device's attempts. */
+function mayHaveSucceededElsewhere(entry: JournalEntry, wanted: Wanted): boolean {
+  return entry.state === 'rejected' && !entry.rejection.behindKey && wanted.names === 'shared'
 }
 
 /** Names the option with which the entry's last rejection would have allowed the next revision, unless it is set. */
@@ -181,8 +201,8 @@ function suggestKeyFirst({ attempts, dialect, keyed, kind }: JournalEntry, { tru
   if (trustsRejection?.(kind, status)) return ''
 
   return dialect.name === 'standard'
-    ? '. If your server stores this rejection under the key, list its status in recordedRefusals of standard()'
-    : '. If your own server looks the key up before it rejects a write, pass checksKeyFirst: true to apiDialect'
+    ? '. For later requests: if your server stores this rejection under the key, list its status in recordedRefusals of standard()'
+    : '. For later requests: if your own server looks the key up before it rejects a write, pass checksKeyFirst: true to apiDialect'
 }
 
 /**
@@ -198,29 +218,39 @@ function assertNoOtherOwner(
   if (keyOwner) {
     const identifyingFields = ['kind', 'operationId', 'scope', 'subject'] as const
     const differing = identifyingFields.filter((field) => keyOwner[field] !== wanted[field])
-    throw createConflictError(keyOwner, differing)
+    throw createConflictError(
+      keyOwner,
+      differing,
+      'Pass another idempotencyKey only for a separate write, which is billed as well.',
+    )
   }
 
   const elsewhere = sameOperation.find(
     (entry) => entry.endpoint !== wanted.endpoint && !(entry.endpointNamed && wanted.endpointNamed),
   )
-  if (elsewhere) throw createConflictError(elsewhere, ['endpoint'])
+  if (elsewhere) {
+    // A temporary client, because with another `endpoint` this one would no longer send the writes that it has stored.
+    const advice = `If it is the same server, repeat the call on a temporary client with this baseUrl and endpoint: '${elsewhere.endpoint}'.`
+    throw createConflictError(elsewhere, ['endpoint'], advice)
+  }
 }
 
-function createConflictError(entry: JournalEntry, fields: readonly string[]): OperationConflictError {
+function createConflictError(entry: JournalEntry, fields: readonly string[], advice: string): OperationConflictError {
   return new OperationConflictError(
-    `${describeOperation(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${adviseOnConflict(entry, fields)}`,
+    `${describeOperation(entry)} is ${entry.state} already; this call differs in ${fields.join(', ')}. ${advice}`,
     { fields, entry: toEntryGlimpse(entry) },
   )
 }
 
 /** Another operation ID bills the same write twice, so it is advised only where the call may be another write. */
-function adviseOnConflict({ endpoint, kind, state }: JournalEntry, fields: readonly string[]): string {
-  if (fields.includes('endpoint')) return `If it is the same server, pass endpoint: '${endpoint}'.`
+function adviseOnOtherParams(entry: JournalEntry, fields: readonly string[], wanted: Wanted): string {
+  const { kind, state } = entry
+  if (mayHaveSucceededElsewhere(entry, wanted)) return `To try again, ${CONFIRM_REJECTION}.`
   if (state === 'rejected') return 'To try again, pass the next revision.'
+  if (state === 'canceled') return 'To send it with these parameters, pass reopen: true.'
 
   const isRecount = fields.every((field) => ['quantity', 'occurredAt', 'metadata'].includes(field))
-  if (kind === 'usage' && isRecount && state !== 'canceled')
+  if (kind === 'usage' && isRecount)
     return 'The stored quantity stands. Do not record this usage again under a new ID, which would bill it twice.'
 
   return 'The stored write stands. Pass another operationId only for a separate write, which is billed as well.'

@@ -1,11 +1,36 @@
 /** Validators that the options of all modules share. */
 import { mustBe, throwInvalid } from '../errors.ts'
 
-/** Throws for an unknown option, because a misspelled one would silently leave the default in force. */
-export function assertKnownOptions(options: object, known: readonly string[], prefix: string): void {
+/**
+ * Throws for an unknown option, because a misspelled one would silently leave the default in force. The message names
+ * the option that was probably meant, or else lists them all.
+ *
+ * @param alternatives what to use in place of names that are common in other libraries
+ */
+export function assertKnownOptions(
+  options: object,
+  known: readonly string[],
+  prefix: string,
+  alternatives: Readonly<Record<string, string>> = {},
+): void {
+  const unknown = findUnknownOption(options, known, prefix)
+  if (unknown === undefined) return
+
+  const isMeant = (name: string): boolean => name.toLowerCase() === unknown.toLowerCase().replace(/[_-]/g, '')
+  const meant = known.find(isMeant) ?? Object.entries(alternatives).find(([name]) => isMeant(name))?.[1]
+  const advice = meant ? `Use ${meant}` : `The options are ${known.join(', ')}`
+  throwInvalid(prefix + unknown, `is not an option. ${advice}`)
+}
+
+/** Like {@link assertKnownOptions}, without the advice, which every customer of a payment page would have to download. */
+export function assertKnownPageOptions(options: object, known: readonly string[]): void {
+  const unknown = findUnknownOption(options, known, '')
+  if (unknown !== undefined) throwInvalid(unknown, 'is not an option')
+}
+
+function findUnknownOption(options: object, known: readonly string[], prefix: string): string | undefined {
   assertObject(options, prefix.slice(0, -1) || 'options')
-  const unknown = Object.keys(options).find((name) => !known.includes(name))
-  if (unknown !== undefined) throwInvalid(prefix + unknown, 'is not an option')
+  return Object.keys(options).find((name) => !known.includes(name))
 }
 
 export function assertObject(value: unknown, field: string): void {

@@ -3,6 +3,7 @@
  * have taken effect is always `unknown`, never `rejected` or `deferred`.
  */
 import { describeOperation, NotSucceededError, UnreachableError } from '../errors.ts'
+import { CONFIRM_REJECTION, explainUnsent } from './advice.ts'
 import { isDeliverable } from './entry.ts'
 import type { Contradiction, JournalEntry, PendingReason, SendingReason, UnknownReason } from './entry.ts'
 import { isJsonObject } from './json.ts'
@@ -19,7 +20,7 @@ export interface OutcomeBase {
   readonly kind: string
   /** The `operationId` that you passed. */
   readonly operationId: string
-  /** The revision that this outcome is about, from 1. After `rejected`, pass `revision + 1` to try again. */
+  /** The revision that this outcome is about, from 1. {@link Rejected} says when to pass `revision + 1`. */
   readonly revision: number
   /** Attempts begun so far for this revision, by all calls, tabs and processes. */
   readonly attempts: number
@@ -65,7 +66,11 @@ export interface Accepted<R extends Receipt = Receipt> extends OutcomeBase {
   readonly hint?: string
 }
 
-/** The server rejected the operation, and it had no effect. To try again, pass the next `revision`. */
+/**
+ * The server rejected the operation, and it had no effect. To try again, pass the next `revision`. If
+ * `rejection.behindKey` is `false`, as after most 400s, first check that no other device billed it, and record
+ * "not applied" with `recordEvidence`.
+ */
 export interface Rejected extends OutcomeBase {
   /** `rejected`: the server said no, and the operation had no effect. */
   readonly status: 'rejected'
@@ -150,7 +155,7 @@ export interface UnknownEnded<R extends Receipt = Receipt> extends OutcomeBase {
   readonly reason: UnknownReason
   /** With `receipt-differs`: the mismatched receipt. Its `reply` is the body of the response. */
   readonly receipt?: R
-  /** With `receipt-differs`, for the developer: why the response does not count as a success. */
+  /** For the developer: why a response does not count as a success, or how to bill a write that was never sent. */
   readonly hint?: string
 }
 
@@ -209,7 +214,7 @@ export interface OutcomeContext {
 
 export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome {
   const base = toOutcomeBase(entry, context)
-  const cause = isDeliverable(entry) ? context.hint : explainReceipt(entry)
+  const cause = isDeliverable(entry) ? context.hint : (explainReceipt(entry) ?? explainUnsent(entry, context.nowMs))
   const hint = cause === undefined ? {} : { hint: cause }
 
   // With conflicting results, the stored state may be wrong, so the caller must not act on it.
@@ -285,22 +290,15 @@ export function toQueuedOutcome(entry: JournalEntry, context: OutcomeContext): Q
 export function unwrap<R extends Receipt>(outcome: Outcome<R> | Queued): R {
   if (outcome.status === 'succeeded') return outcome.receipt
 
-  const { reason, hint } = outcome as { readonly reason?: string; readonly hint?: string }
+  const {
+    by,
+    reason = by,
+    hint,
+  } = outcome as { readonly by?: string; readonly reason?: string; readonly hint?: string }
   // Leave out the rejection's code and message: they come from the server, and error messages end up in logs.
   const cause = 'rejection' in outcome ? `${outcome.rejection.kind} (${outcome.rejection.status})` : reason
-  const delivery =
-    outcome.status === 'unknown' &&
-    (outcome.delivery === 'continues'
-      ? 'Delivery continues under the same key.'
-      : 'Delivery has ended and evidence is needed.')
 
-  const parts = [
-    describeOperation(outcome),
-    STATUS_MESSAGES[outcome.status],
-    delivery,
-    cause && `Reason: ${cause}.`,
-    hint,
-  ]
+  const parts = [describeOperation(outcome), describeStatus(outcome), cause && `Reason: ${cause}.`, hint]
   throw new NotSucceededError(parts.filter(Boolean).join(' '), outcome)
 }
 
@@ -324,11 +322,32 @@ export function readActionUrl(nextAction: JsonValue | undefined): string | undef
 
 const STATUS_MESSAGES = {
   accepted: 'was accepted but is not complete; do not start another one.',
-  rejected: 'was rejected; to try again, pass the next revision.',
   deferred: 'is not done yet; start(), resume() or the next call sends it.',
   canceled: 'was canceled before it was sent.',
   queued: 'is queued.',
-  unknown: 'may have taken effect; this is not a failure.',
+}
+
+function describeStatus(outcome: Exclude<Outcome, Succeeded> | Queued): string {
+  if ('rejection' in outcome) return `was rejected. ${adviseOnRejection(outcome.rejection)}`
+  if (outcome.status !== 'unknown') return STATUS_MESSAGES[outcome.status]
+  if (outcome.reason === 'may-predate-journal') return 'may have been billed from an earlier journal.'
+
+  const delivery =
+    outcome.delivery === 'continues'
+      ? 'continues under the same key'
+      : 'has ended: look the write up, and call recordEvidence'
+  return `may have taken effect; this is not a failure. Delivery ${delivery}.`
+}
+
+function adviseOnRejection({ behindKey, kind, ofOneTry, status }: Rejection): string {
+  const nextRevision = behindKey || ofOneTry ? 'pass the next revision' : CONFIRM_REJECTION
+
+  // Evidence often comes after the key window, when a call with the old event time is no longer sent.
+  if (kind === 'not-applied' && !ofOneTry) return `To resend it, call retryOperation. To change it, ${nextRevision}.`
+
+  // An API that responds to an unknown path with a JSON error looks as if it had rejected the write.
+  const cause = status === 404 ? 'Check baseUrl, to which the path is appended. ' : ''
+  return `${cause}To try again, ${nextRevision}.`
 }
 
 function toOutcomeBase(entry: JournalEntry, context: OutcomeContext): OutcomeBase {

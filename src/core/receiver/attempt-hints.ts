@@ -1,5 +1,5 @@
 /** Explains to the developer why an attempt had no usable response. Hints end up in logs, so they never quote a body. */
-import type { Attempt } from '../model/entry.ts'
+import type { Attempt, JournalEntry } from '../model/entry.ts'
 import type { BodyFault, HttpReply } from '../model/reply.ts'
 import { hasJsonContentType, readJsonBody } from './json-body.ts'
 
@@ -9,6 +9,9 @@ const BODY_FAULTS: Readonly<Record<BodyFault, string>> = {
   'no-object': 'is not a JSON object',
   'no-id': 'has no id',
 }
+
+/** Node's errors for a wrong port, a wrong host, and `https` at a server that speaks `http`. */
+const WRONG_URL_CODES = ['ECONNREFUSED', 'ENOTFOUND', 'ERR_SSL_WRONG_VERSION_NUMBER']
 
 /**
  * Finds out why the body of a 2xx response is not a valid receipt. Returns `undefined` if none of the common causes
@@ -23,13 +26,51 @@ export function findBodyFault(reply: HttpReply): BodyFault | undefined {
 }
 
 /** The likely cause of a failed attempt, if its record shows one. */
-export function explainAttempt({ bodyFault, networkCode, status, why }: Partial<Attempt> = {}): string | undefined {
-  if (why === 'redirect') {
-    return `The response was a redirect${status ? ` (${status})` : ''}, which is never followed: check baseUrl.`
-  }
+export function explainAttempt({ bodyFault, networkCode, result, status, why }: Partial<Attempt> = {}):
+  | string
+  | undefined {
+  if (why === 'redirect') return `The response was a redirect${status ? ` (${status})` : ''}, which is never followed.`
   if (networkCode === 'REPLY_TOO_LONG') return 'The last response was larger than 4 MiB.'
   if (networkCode) return `The last attempt got no response: ${networkCode}.`
   if (why === 'undecodable') return 'The last response was not valid UTF-8.'
   if (bodyFault) return `The last response (${status}) is not a receipt: its body ${BODY_FAULTS[bodyFault]}.`
-  return why && status ? `The last response was unclear: ${why} (${status}).` : undefined
+  if (!status) return undefined
+
+  if (result === 'refused-unproven')
+    return `The server rejected the request (${status}), but another attempt or a lost journal may have billed it. Fix the cause at the server, or look the write up and call recordEvidence.`
+
+  switch (why) {
+    case undefined:
+      return undefined
+    case 'unauthorized':
+      return `The server rejected credentials (${status}). Check the key and its permissions, then repeat the call.`
+    case 'rate-limited':
+    case 'too-early':
+      return `The server asked to try again later (${status}). Keep start() running, or repeat the call after retryAfterMs.`
+    case 'misrouted':
+      return `The request did not reach a route of the billing API (${status}).`
+    case 'server-error':
+      return `The server failed (${status}). Check its logs.`
+    case 'unreadable-refusal':
+      return `The last response (${status}) has no readable error, so it may come from a proxy. Check the server's logs.`
+    default:
+      return `The last response was unclear: ${why} (${status}).`
+  }
+}
+
+/** What to do if the entry's last attempt suggests a wrong URL. Correcting the options does not change a stored write. */
+export function adviseOnUrl({ attempts, state }: JournalEntry, isEndpointNamed: boolean): string | undefined {
+  const { bodyFault, networkCode = '', why } = attempts.at(-1) ?? {}
+  const mayBeWebSite = why === 'redirect' || bodyFault === 'content-type'
+  if (why !== 'misrouted' && !mayBeWebSite && !WRONG_URL_CODES.includes(networkCode)) return undefined
+
+  const steps = ['Check baseUrl, to which the path is appended.']
+  if (!isEndpointNamed)
+    steps.push(
+      'If you correct it, finish the stored writes with a temporary client whose endpoint is the old baseUrl with a trailing slash.',
+    )
+  if (why === 'misrouted' && state === 'pending')
+    steps.push("If you correct the dialect's path, cancel the write, and repeat the call with reopen: true.")
+
+  return steps.join(' ')
 }

@@ -17,7 +17,7 @@ import type { Clock, Runtime } from '../runtime.ts'
 import { Connectivity } from '../transport/connectivity.ts'
 import { send } from '../transport/exchange.ts'
 import type { Exchange, ExchangeContext } from '../transport/exchange.ts'
-import { explainAttempt } from './attempt-hints.ts'
+import { adviseOnUrl, explainAttempt } from './attempt-hints.ts'
 import { describeCallbackError, requestCredentials } from './credentials.ts'
 import type { CredentialsResult, CredentialsSettings } from './credentials.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
@@ -148,7 +148,10 @@ export class Receiver {
 
   /** Why an entry has no credentials, as far as this client knows. Never contains a secret. */
   explainMissingCredentials(entry: JournalEntry): string | undefined {
-    return 'reason' in entry && entry.reason === 'no-credentials' ? this.#credentialsError : undefined
+    const reason = 'reason' in entry && entry.reason
+    if (reason === 'other-login')
+      return "credentials returned another scope. The write waits until it returns the client's scope."
+    return reason === 'no-credentials' ? this.#credentialsError : undefined
   }
 
   /** Sends the stored request of an entry once. Its attempt must already be in the journal. Never rejects. */
@@ -287,7 +290,7 @@ export class Receiver {
   /** Explains to the developer why an entry has no usable response yet. */
   explainLastAttempt(entry: JournalEntry): string | undefined {
     const attempt = entry.attempts.at(-1)
-    const hint = explainAttempt(attempt)
+    const hint = [explainAttempt(attempt), adviseOnUrl(entry, this.settings.endpointNamed)].filter(Boolean).join(' ')
     const mayNeedOwnDialect = attempt?.why === 'not-a-receipt' && entry.dialect.name === 'standard'
     if (mayNeedOwnDialect) return `${hint} If your server has its own format, describe it with apiDialect.`
     if (hint) return hint

@@ -220,7 +220,7 @@ test('names the redirect as the reason if the base URL redirects', async () => {
   const { billing } = setUp({ receiver: { faults: [redirect('https://elsewhere.test/?token=1', { code: 301 })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'unknown',
-    hint: 'The response was a redirect (301), which is never followed: check baseUrl.',
+    hint: expect.stringMatching(/redirect \(301\).*baseUrl/),
   })
 })
 

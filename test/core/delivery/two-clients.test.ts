@@ -319,7 +319,7 @@ describe('two accounts on one journal', () => {
     const wrong = another({ baseUrl: 'https://old.test', retry: { maxAttempts: 1 } })
     expect(await settled(wrong.charge(coffee, order))).toMatchObject({ status: 'unknown' })
     const error: unknown = await settled(billing.charge(coffee, order)).catch((thrown: unknown) => thrown)
-    const [, endpoint] = /pass endpoint: '([^']+)'/.exec(String(error)) ?? []
+    const [, endpoint] = /endpoint: '([^']+)'/.exec(String(error)) ?? []
     expect(await settled(another({ endpoint }).charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(receiver.ledger.requests).toHaveLength(2)
     expect(receiver.ledger.effects).toHaveLength(1)

@@ -33,7 +33,7 @@ test('reports a charge that never connected as not sent, with the reason, and al
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     ...notSent,
     attempts: 5,
-    hint: 'The last attempt got no response: ECONNREFUSED.',
+    hint: expect.stringMatching(/ECONNREFUSED.*baseUrl/),
   })
   expect(events).toContainEqual(
     expect.objectContaining({ type: 'attempt-ended', result: 'not-sent', why: 'network', networkCode: 'ECONNREFUSED' }),

@@ -214,7 +214,7 @@ describe('a rejection that the server did not cache under the key', () => {
   test('blocks the next revision, because another device’s attempt may have succeeded', () => {
     const error = refusalOf([rejected(1, false)], want)
     expect(error).toMatchObject({ reason: 'unrecorded-refusal', entry: { state: 'rejected' } })
-    expect(error.message).toContain('as evidence')
+    expect(error.message).toContain('recordEvidence')
   })
 
   test('allows the next revision with names: "own"', () => {
@@ -367,7 +367,7 @@ describe('the same operation at another endpoint', () => {
       const error = conflictOf([elsewhere(stored)], wanted({ endpointNamed, revision }))
       expect(error.fields).toEqual(['endpoint'])
       // The message must not suggest another operationId, which could charge twice.
-      expect(error.message).toContain("pass endpoint: 'https://old.example.com/'")
+      expect(error.message).toContain("endpoint: 'https://old.example.com/'")
     }
   })
 

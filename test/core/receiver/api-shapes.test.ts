@@ -174,7 +174,7 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
         await call(billing)
         await pass(300_000)
         expect(await call(billing)).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
-        await expect(call(billing, 2)).rejects.toThrow(refusal[0] === 409 ? /settle it first\.$/ : /checksKeyFirst/)
+        await expect(call(billing, 2)).rejects.toThrow(refusal[0] === 409 ? /recordEvidence\.$/ : /checksKeyFirst/)
       })
 
       test('with checksKeyFirst, believes it once the lost request cannot arrive, unless it is a 409', async () => {

@@ -139,7 +139,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     expect(await billing.charge(coffee, order)).toMatchObject({
       ...whenDown,
       attempts: 2,
-      hint: 'The last attempt got no response: ECONNREFUSED.',
+      hint: expect.stringMatching(/ECONNREFUSED.*baseUrl/),
     })
     await using _again = await startServer(receiver, { port })
     expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })

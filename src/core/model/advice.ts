@@ -1,0 +1,31 @@
+/** The next step for a write that was rejected or never sent. Hints and errors share it, so that they agree. */
+import { isCheckoutTry } from './checkout-try.ts'
+import { isInDoubt, isTooLate } from './entry.ts'
+import type { JournalEntry } from './entry.ts'
+
+/** A rejection that the server has not stored under the key allows no new revision without this evidence. */
+export const CONFIRM_REJECTION =
+  'check that no other device billed it, record "not applied" (recordEvidence), then pass the next revision'
+
+/**
+ * Explains an entry that is `unknown` only because another journal may have billed it. The way on is `retryOperation`,
+ * which starts a new key window. A call with the next revision would count from the old event, and stop again.
+ */
+export function explainUnsent(entry: JournalEntry, nowMs: number): string | undefined {
+  // `retryOperation` does not take these entries, and Stripe's do not list their requests in `attempts`.
+  const isManagedElsewhere =
+    isCheckoutTry(entry) || entry.kind.startsWith('stripe-') || entry.endpoint.startsWith('sdk:')
+  if (entry.state !== 'unknown' || isManagedElsewhere) return undefined
+
+  if (entry.reason === 'may-predate-journal') {
+    const nextStep = isTooLate(entry, nowMs)
+      ? 'bill it in another way: the server does not accept an event this old'
+      : 'call retryOperation'
+    return `Nothing was sent, because the event is older than this journal. If no lost journal billed it, record "not applied" (recordEvidence), then ${nextStep}.`
+  }
+
+  if (entry.reason === 'window-over' && !isInDoubt(entry))
+    return 'This journal has not billed it, and its key window is over. If no other device or lost journal sent it, call retryOperation with notSentElsewhere: true.'
+
+  return undefined
+}
