@@ -67,8 +67,17 @@ export async function countDueHandlers(store: JournalStore, filter: GroupFilter)
 }
 
 export function findBaseUrl(group: Group, sending: SendSettings | undefined, config: Config): string | undefined {
-  if (!group.endpointNamed) return group.endpoint
+  if (!hasSeparateUrl(group, config)) return group.endpoint
   return sending?.baseUrl ?? config.options.baseUrl
+}
+
+/**
+ * Whether the group's endpoint only identifies its server. As in a client, that includes an old URL that the config
+ * module passes as `endpoint` beside a new `baseUrl`.
+ */
+function hasSeparateUrl(group: Group, { options: { baseUrl = '', endpoint } }: Config): boolean {
+  if (group.endpointNamed) return true
+  return endpoint === group.endpoint && URL.canParse(baseUrl) && parseBaseUrl(baseUrl) !== endpoint
 }
 
 /** Runs `work` and closes the client afterwards, even after an error. The journal stays open. */
@@ -104,6 +113,6 @@ export function createGroupClient(
     journal: store,
     scope: group.scope,
     baseUrl: findBaseUrl(group, sending, config) ?? UNREACHABLE_URL,
-    endpoint: group.endpointNamed ? group.endpoint : undefined,
+    endpoint: hasSeparateUrl(group, config) ? group.endpoint : undefined,
   })
 }

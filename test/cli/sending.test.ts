@@ -421,7 +421,7 @@ describe('retry', () => {
       error: {
         code: 'ERR_REVISION_REFUSED',
         reason: 'unrecorded-refusal',
-        message: expect.stringContaining('as evidence') as string,
+        message: expect.stringContaining('not applied') as string,
       },
     })
     await run(['evidence', 'charge:order-1', '--not-applied', '--by', 'Ada', '--why', 'not there'])

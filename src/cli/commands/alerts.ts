@@ -6,6 +6,7 @@ import type { Command } from 'commander'
 import { CliError, EXIT } from '../errors.ts'
 import type { ExitCode } from '../errors.ts'
 import { ALERT_NEXT_STEPS, describeStep, mayLockOrder, SIGNED } from '../explain/alert.ts'
+import { describeUrlFix, hasSendingCommand } from '../explain/wrong-url.ts'
 import { addGroupFlags, OLDER_THAN_HELP, parseDurationArg, parseIntegerArg } from '../input/flags.ts'
 import type { AlertFlags } from '../input/flags.ts'
 import { withInbox } from '../journal/inbox.ts'
@@ -20,6 +21,8 @@ import type { GlobalFlags, Session, SetExitCode } from '../session.ts'
 /** The default number of rows in the table. It does not limit `--json`. */
 const DEFAULT_LIMIT = 50
 const MAX_LISTED_KEYS = 10
+/** Alert details that name another cause. An alert has no HTTP status, so any other may come from a wrong URL. */
+const UNRELATED_TO_URL = new Set(['no-credentials', 'onSettled', 'other-login', 'rate-limited', 'unauthorized'])
 
 export function addAlertsCommand(program: Command, setExitCode: SetExitCode): void {
   addGroupFlags(program.command('alerts'))
@@ -103,7 +106,13 @@ function formatNextSteps(alerts: readonly Alert[], width: number): string {
     const rest = group.length > keys.length ? ' and more; billonce show <key> prints the step for any entry' : ''
     return `${step}\nThis is for the keys ${keys.join(', ')}${rest}`
   })
-  if (steps.some((step) => /^ {2}billonce (?:retry|resume)/m.test(step)))
+
+  const toSend = [...byStep].flatMap(([step, group]) => (hasSendingCommand(step) ? group : []))
+  const urlFix = describeUrlFix(
+    toSend.flatMap((alert) => ('key' in alert && !UNRELATED_TO_URL.has(alert.detail) ? [alert.endpoint] : [])),
+  )
+  if (urlFix) steps.push(urlFix)
+  if (toSend.length > 0)
     steps.push('Commands that send need your credentials: add --config or --header-env, as billonce help resume shows.')
   const exception = alerts.some(mayLockOrder) ? ", unless it is a customer's payment without a result" : ''
   if (alerts.some((alert) => 'key' in alert && !mayLockOrder(alert)))

@@ -29,6 +29,21 @@ export const ALERT_NEXT_STEPS: Readonly<Record<Alert['reason'], string>> = {
 export const ONLY_APPLICATION_SENDS =
   'Only your application sends SDK requests. Repeat the SDK call with the same idempotency key.'
 
+/** What to do before a waiting write is sent again, by the reason for which it waits. */
+const BEFORE_RESUME: Readonly<Record<string, string>> = {
+  unauthorized: 'Fix or renew the API key in credentials, and check its permissions.',
+  misrouted:
+    'Check that the API is deployed at baseUrl. The path is appended to it, so a baseUrl that ends in /v1 can give /v1/v1.',
+  'not-sent': 'Check the scheme, host and port of baseUrl, and that the server is running.',
+  'rate-limited': "Wait for the server's rate limit (Retry-After) to pass. If it keeps coming back, lower concurrency.",
+}
+
+/** The step for a waiting write whose cause is known. Returns `undefined` for any other. */
+export function describeResume(reason: string, place: string): string | undefined {
+  const fix = BEFORE_RESUME[reason]
+  return fix && `${fix} Then let start() or resume() send it, or run:\n  billonce resume${place}`
+}
+
 /** The flags with which a person signs a decision. */
 export const SIGNED = '--by <you> --why <reason>'
 
@@ -96,7 +111,8 @@ export function describeStep(alert: Alert, target: StepTarget): string {
         return `Renewals or refunds could not be read from Stripe. Check that your backend runs payments.start() or payments.resume(), and fix the error that onError reports. If you no longer need them:${acknowledge}`
       if (isOrder) return `${meaning} ${closeOrder}`
       if (isSdkWrite(alert)) return `It has no result yet. ${ONLY_APPLICATION_SENDS}`
-      return alert.kind === 'stripe-refund' ? meaning : `${meaning} To send it now:\n  billonce resume${place}`
+      if (alert.kind === 'stripe-refund') return meaning
+      return describeResume(alert.detail, place) ?? `${meaning} To send it now:\n  billonce resume${place}`
     case 'unknown':
       if (isOrder) return `Call payments.find() in your backend, which asks Stripe. If the alert stays:${acknowledge}`
       return describeRetry(alert, target)
@@ -139,7 +155,8 @@ const BEFORE_EVIDENCE: Readonly<Record<string, string>> = {
   'receipt-differs':
     'The response was not understood, reports a failure, or differs from the request; billonce show says which. Check your database or the billing API, and correct a wrong effect there.',
   'key-conflict': 'Another operation uses the same operationId. Give each its own, and look this one up.',
-  'may-predate-journal': 'A lost journal may have billed it. Search the billing API for the order or job.',
+  'may-predate-journal':
+    'It is older than the journal, so a lost journal may have billed it. billonce retry sends it only after you have ruled that out. Search the billing API for the order or job.',
 }
 
 function describeRetry(alert: EntryAlert, target: StepTarget): string {
@@ -167,8 +184,12 @@ function describeRetry(alert: EntryAlert, target: StepTarget): string {
   if (has('acknowledged'))
     return `${meaning} An earlier alert was acknowledged, so it may be billed in another way.${check} Record that, or send it:${acknowledge}${retryOne}`
   const retryAllOfThem = `\n  billonce retry --all ${alert.reason}${place} ${SIGNED}${flag}`
-  const correct = alert.reason === 'rejected' ? `\n${describeCorrection(target, flag !== '')}` : ''
-  return `${meaning} Fix the cause.${check} Then send it:${isBulk ? retryAllOfThem : `${retryOne}\nOr, to leave it unbilled:${acknowledge}`}${correct}`
+  // No server has objected to the body of a write that was never sent. If it is older than the journal, a call with the
+  // next revision would also stop again.
+  const isRejected = alert.reason === 'rejected'
+  const fix = isRejected && alert.neverSent ? `${check} To send it:` : ` Fix the cause.${check} Then send it:`
+  const correct = isRejected && !alert.neverSent ? `\n${describeCorrection(target, flag !== '')}` : ''
+  return `${meaning}${fix}${isBulk ? retryAllOfThem : `${retryOne}\nOr, to leave it unbilled:${acknowledge}`}${correct}`
 }
 
 /**

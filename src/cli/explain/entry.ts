@@ -14,10 +14,18 @@ import { isRenewalEntry } from '../../addons/stripe/renewals/state.ts'
 import { escapeControls, formatIsoTime, formatRelativeTime, quoteForShell } from '../output/format.ts'
 import { getShownState, readSdkDecline, readSdkProgress } from '../output/row.ts'
 import type { ShownState } from '../output/row.ts'
-import { describeCorrection, describeStep, isSdkWrite, ONLY_APPLICATION_SENDS, SIGNED } from './alert.ts'
+import {
+  describeCorrection,
+  describeResume,
+  describeStep,
+  isSdkWrite,
+  ONLY_APPLICATION_SENDS,
+  SIGNED,
+} from './alert.ts'
 import { explainOrder } from './order.ts'
 import { explainRefund } from './refund.ts'
 import { explainRenewal } from './renewal.ts'
+import { describeUrlFix, hasSendingCommand, mayHaveWrongUrl } from './wrong-url.ts'
 
 /** Says whether the entry has taken effect. */
 export function explainState(entry: JournalEntry): string {
@@ -30,6 +38,7 @@ export function explainState(entry: JournalEntry): string {
     return 'The provider accepted the request, but had not authorized the payment yet. Its webhook has the result.'
   if (getShownState(entry) === 'unknown' && isNeverSent(entry))
     return 'This journal never sent it, but another device or a lost journal may have. It is no longer sent automatically.'
+  if (getShownState(entry) === 'rejected' && isNeverSent(entry)) return 'This journal never sent it.'
   return isOrderEntry(entry) && !entry.contradiction ? explainOrder(entry).meaning : MEANINGS[getShownState(entry)]
 }
 
@@ -156,6 +165,13 @@ export function explainContradiction(entry: JournalEntry): string | undefined {
 
 /** Suggests the next step, with commands to paste. A key with shell metacharacters is replaced by `<key>`. */
 export function suggestNextStep(entry: JournalEntry, revisions: readonly JournalEntry[], nowMs: number): string {
+  const step = chooseNextStep(entry, revisions, nowMs)
+  const urlFix = hasSendingCommand(step) && mayHaveWrongUrl(entry) && describeUrlFix([entry.endpoint])
+
+  return urlFix ? `${step}\n${urlFix}` : step
+}
+
+function chooseNextStep(entry: JournalEntry, revisions: readonly JournalEntry[], nowMs: number): string {
   const ref = quoteForShell(entry.key, '<key>')
   // An acknowledgment ends the alert of an open entry, but the step that settles the entry stays the same.
   const isUnsettled = entry.state === 'unknown' || entry.contradiction !== null
@@ -178,14 +194,20 @@ export function suggestNextStep(entry: JournalEntry, revisions: readonly Journal
   if (isCheckoutTry(entry) && (entry.state === 'rejected' || entry.state === 'canceled'))
     return 'Nothing. Only the customer can try again, in the checkout.'
   switch (entry.state) {
-    case 'pending':
-      return `Nothing, if one of your processes runs start() or resume(). Otherwise run billonce resume. To cancel it: billonce cancel ${ref}.`
+    case 'pending': {
+      const send =
+        describeResume(entry.reason, '') ??
+        'Nothing, if one of your processes runs start() or resume(). Otherwise run:\n  billonce resume'
+      return `${send}\nTo cancel it:\n  billonce cancel ${ref}`
+    }
     case 'sending': {
       const expiry =
         entry.window.startAtMs === null
           ? ''
           : ` (${formatRelativeTime(entry.window.startAtMs + entry.window.lengthMs, nowMs)})`
-      return `Do not charge in another way. A running start(), or billonce resume, retries it with the same key. If there is no clear response before the key window ends${expiry}, it becomes unknown.`
+      const send =
+        describeResume(entry.reason, '') ?? 'A running start() retries it with the same key. Or run:\n  billonce resume'
+      return `Do not charge in another way. ${send}\nIf there is no clear response before the key window ends${expiry}, it becomes unknown.`
     }
     case 'accepted':
       return entry.progress === 'requires_action'
@@ -221,6 +243,6 @@ function suggestAfterRejection(
   const isShared = obstacles.has('may-be-sent-elsewhere')
   const check = isShared ? ', and no other device or lost journal has sent the same operation ID' : ''
   const retry = `${meaning} If it is still owed${check}, fix the cause and send it again:\n  billonce retry ${ref} ${SIGNED}${isShared ? ' --not-sent-elsewhere' : ''}`
-  if (obstacles.has('declined')) return retry
+  if (obstacles.has('declined') || isNeverSent(entry)) return retry
   return `${retry}\n${describeCorrection({ ref, nextRevision: String(entry.revision + 1) }, isShared)}`
 }

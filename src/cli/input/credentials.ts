@@ -183,7 +183,8 @@ Credentials are sent to one endpoint only: the one in the credentials file, the
 config module (baseUrl or endpoint) or --endpoint, or the journal's only one.
 Credentials without a scope are used for one scope only; choose it with --scope.
 If the endpoint is a URL, requests go there. If it is an ID, pass its URL with
---base-url.`
+--base-url. If the URL was wrong or has changed, pass a config module with the
+new baseUrl, and as endpoint the old URL with a trailing slash.`
 
 export const CONFIG_HELP = `A config module, billonce.config.js:
   import { standard } from 'billonce'

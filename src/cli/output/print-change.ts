@@ -40,7 +40,9 @@ export async function printChangeLine(
   const changed = after.key !== before.key || after.version !== before.version
   if (out.json) await out.printJson({ ...row, changed, ...(isDryRun && { dryRun: true }) })
   else {
-    const isSame = after.key === before.key && getShownState(before) === row.state
+    // An expired entry is `canceled` too, but can be sent again until a caller cancels it.
+    const isNewlyCanceled = before.state === 'canceled' && after.state === 'canceled' && before.by !== after.by
+    const isSame = after.key === before.key && getShownState(before) === row.state && !isNewlyCanceled
     const receipt = row.receiptId === null ? '' : `, receipt ${escapeControls(row.receiptId)}`
     const reason = row.reason === null ? '' : ` (${escapeControls(row.reason)})`
     const [stays, becomes] = isDryRun ? ['would stay', 'would become'] : ['is still', 'is now']
