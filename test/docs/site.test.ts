@@ -170,6 +170,7 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
   test.runIf(found).each([
     ['charge', 'client', 3],
     ['retry', 'failures', 3],
+    ['debug', 'troubleshooting', 1],
     ['browser checkout', 'browser-checkout', 3],
     ['3-D Secure', 'browser-checkout', 3],
     ['offline', 'offline', 1],

@@ -1,0 +1,227 @@
+/** Causes each symptom of docs/troubleshooting.md, runs the page's remedy, and counts the effects. */
+import {
+  apiDialect,
+  createBillingClient,
+  memoryJournal,
+  OperationConflictError,
+  RevisionRefusedError,
+  setLogger,
+} from 'billonce'
+import type { BillingClientOptions } from 'billonce'
+import { findAlerts, recordEvidence, retryAll, retryOperation } from 'billonce/admin'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createFakeApi, status } from 'billonce/testing'
+import { afterEach, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
+import { DAY_MS, HOUR_MS } from '../../src/core/model/time.ts'
+import { billonce, temporaryFolder } from '../cli/cli.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { blocksOf, textOf } from './markdown.ts'
+import { runBlock } from './run-block.ts'
+
+inlineSqliteThread()
+
+const PAGE = 'docs/troubleshooting.md'
+const RIGHT = { baseUrl: 'https://api.example.com', scope: 'my-shop/live', credentials: { authorization: 'Bearer t' } }
+const WRONG_URL = { baseUrl: 'https://api.example.com/v1' }
+const price = { amount: 5000, currency: 'usd', customer: 'cus_1' } as const
+const usage = { meter: 'exports', quantity: 3 }
+const order = { operationId: 'order-991' }
+const plain404 = () => new Response('Not Found', { status: 404 })
+const json404 = () => Response.json({ error: { code: 'not_found' } }, { status: 404 })
+
+beforeEach(() => {
+  vi.useFakeTimers({ toFake: ['Date'], shouldAdvanceTime: true, advanceTimeDelta: 5 })
+  setLogger({ warn() {}, error: console.error })
+})
+afterEach(() => {
+  vi.useRealTimers()
+  setLogger(undefined)
+})
+
+function setUp(respondAtWrongUrl = plain404) {
+  const folder = temporaryFolder()
+  const path = folder.file('journal.sqlite')
+  const journal = sqliteJournal({ path })
+  onTestFinished(async () => {
+    await journal.close()
+    folder.remove()
+  })
+
+  const api = createFakeApi()
+  const fetch: typeof api.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    if (request.url.includes('/v1/v1/')) return respondAtWrongUrl()
+    if (request.headers.get('authorization') !== 'Bearer t') return Response.json({}, { status: 401 })
+    return await api.fetch(request)
+  }
+
+  const create = (options: BillingClientOptions) => {
+    const billing = createBillingClient({ journal, fetch, ...options })
+    onTestFinished(() => billing.close())
+    return billing
+  }
+  const client = (options: Partial<BillingClientOptions> = {}) => create({ ...RIGHT, ...options })
+
+  const lines: unknown[] = []
+  const scope = {
+    createBillingClient: create,
+    createFakeApi,
+    findAlerts,
+    memoryJournal,
+    recordEvidence,
+    retryAll,
+    retryOperation,
+    console: { log: (line: unknown) => lines.push(line) },
+    process: { env: { BILLING_TOKEN: 't' } },
+  }
+  const run = (marker: string, more = {}) => runBlock(PAGE, marker, { ...scope, ...more }, 'undefined')
+
+  const runCommand = (name: string) => {
+    const command = new RegExp(`^npx billonce (${name} .*)`, 'm').exec(textOf(PAGE))?.[1] ?? expect.fail(name)
+    return billonce([...command.replaceAll("'", '').split(' '), '--journal', path])
+  }
+
+  const expectBilled = async (times: number): Promise<void> => {
+    expect(await runCommand('alerts')).toMatchObject({ code: 0 })
+    expect(api.ledger.effects).toHaveLength(times)
+  }
+
+  return { api, client, expectBilled, lines, run, runCommand }
+}
+
+test('401: the right key sends the stored charge', async () => {
+  const { client, expectBilled, run, runCommand } = setUp()
+  const wrong = client({ credentials: { authorization: 'Bearer wrong' } })
+  await wrong.charge(price, order)
+  await wrong.close()
+  expect((await runCommand('alerts')).stdout).toContain('unauthorized')
+  expect((await runCommand('show')).stdout).toContain('401')
+
+  await run('const token')
+  await expectBilled(1)
+})
+
+test.each([
+  ['that wait', plain404, 0],
+  ['after the charge has expired', plain404, 2 * HOUR_MS],
+  ['after the key window', plain404, 2 * DAY_MS],
+  ['that a JSON 404 has rejected', json404, 2000],
+])('a changed baseUrl: the temporary client bills writes %s', async (_name, respond, waitMs) => {
+  const { api, client, expectBilled, run } = setUp(respond)
+  const wrong = client(WRONG_URL)
+  await wrong.charge(price, { ...order, background: true })
+  await wrong.recordUsage(usage, { ...order, background: true })
+  await wrong.consumeCredits({ amount: 5 }, { ...order, background: true })
+  await wrong.resume()
+  await wrong.close()
+  vi.setSystemTime(Date.now() + waitMs)
+
+  await client().resume()
+  expect(api.ledger.effects).toHaveLength(0)
+
+  await run('const temporary')
+  await expectBilled(3)
+
+  await run('const temporary')
+  await expect(client().charge(price, order)).rejects.toThrow(OperationConflictError)
+  await expectBilled(3)
+})
+
+test('a changed baseUrl: a rejection that the caller saw needs the next revision', async () => {
+  const { client, expectBilled, run } = setUp(json404)
+  await client(WRONG_URL).charge(price, order)
+  await run('const temporary')
+  await expectBilled(0)
+
+  await run('const corrected', { billing: client({ endpoint: `${WRONG_URL.baseUrl}/` }) })
+  await expectBilled(1)
+})
+
+test('a changed baseUrl: only the temporary client runs the handler', async () => {
+  const { client, run } = setUp()
+  const onSettled = { charge: vi.fn<() => void>() }
+  await client({ ...WRONG_URL, onSettled }).charge(price, order)
+  await run('const temporary')
+
+  await client({ onSettled }).resume()
+  expect(onSettled.charge).not.toHaveBeenCalled()
+
+  await client({ endpoint: `${WRONG_URL.baseUrl}/`, onSettled }).resume()
+  expect(onSettled.charge).toHaveBeenCalledOnce()
+})
+
+test('a wrong path in the dialect: the canceled write is reopened with the right one', async () => {
+  const { client, expectBilled } = setUp()
+  const withPath = (path: string) =>
+    client({ dialect: apiDialect({ name: 'shop', key: { header: 'Idempotency-Key' }, writes: { charge: { path } } }) })
+  await withPath('/v1/v1/charges').charge(price, order)
+
+  const billing = withPath('/v1/charges')
+  await billing.cancel({ kind: 'charge', ...order })
+  await billing.charge(price, { ...order, reopen: true })
+  await expectBilled(1)
+})
+
+test.each([
+  [{ chargeId: 'ch_71' }, { status: 'unknown', reason: 'receipt-differs' }],
+  [{ id: 'ch_71', status: 'waiting_payment' }, { status: 'accepted' }],
+])('a 200 with %j is settled by evidence, without another request', async (body, outcome) => {
+  const { api, client, runCommand } = setUp()
+  api.faults.add(status(200, { body }))
+  expect(await client().charge(price, order)).toMatchObject(outcome)
+
+  await runCommand('evidence')
+  expect(await client().charge(price, order)).toMatchObject({ status: 'succeeded' })
+  expect(api.ledger.requests).toHaveLength(1)
+})
+
+test('a call that is corrected after a 400 bills once', async () => {
+  const { api, client, expectBilled, run } = setUp()
+  const billing = client()
+  api.faults.add(status(400, { times: 1, body: { error: { code: 'unknown_customer' } } }))
+  await billing.charge({ ...price, customer: 'cus_typo' }, order)
+  await expect(billing.charge(price, order)).rejects.toThrow(OperationConflictError)
+  await expect(billing.charge(price, { ...order, revision: 2 })).rejects.toThrow(RevisionRefusedError)
+
+  await run('const corrected', { billing })
+  await expectBilled(1)
+
+  await run('const corrected', { billing })
+  await billing.charge(price, order)
+  await expectBilled(1)
+})
+
+test('old usage on a new journal is billed once', async () => {
+  const { client, expectBilled, run } = setUp()
+  const billing = client()
+  const old = { ...usage, occurredAt: new Date(Date.now() - DAY_MS) }
+  for (const operationId of ['job-7', 'job-8'])
+    expect(await billing.recordUsage(old, { operationId })).toMatchObject({ reason: 'may-predate-journal' })
+
+  await run('retryOperation(', { billing })
+  await expectBilled(2)
+
+  await run('retryOperation(', { billing })
+  await billing.recordUsage(old, { operationId: 'job-7' })
+  expect(await billing.find({ kind: 'usage', subject: 'exports', operationId: 'job-7' })).toMatchObject({ revision: 2 })
+  await expectBilled(2)
+})
+
+test('a journal in memory starts over in every run', async () => {
+  const { lines, run } = setUp()
+  await run('memoryJournal()')
+  await run('memoryJournal()')
+
+  expect(lines).toEqual([1, 1])
+})
+
+test('the listener logs each attempt, and a second call makes none', async () => {
+  const { api, client, lines, run } = setUp()
+  const billing = client({ retry: { baseDelayMs: 0 } })
+  api.faults.add(status(503, { times: 1 }))
+  await run('subscribe(', { billing })
+  await billing.charge(price, order)
+  await billing.charge(price, order)
+
+  expect(lines.join('\n')).toBe(blocksOf(textOf(PAGE), 'text')[0]?.code)
+})
