@@ -68,6 +68,22 @@ test.each<[name: string, files: string[]]>([
   expect(dialects.filter((file) => file !== 'shared' && file !== 'units')).toEqual(files)
 })
 
+test.each([
+  ['usePayment', 'billonce/react'],
+  ['createPaymentStore', 'billonce/browser'],
+])('%s bundles no warning about the set-up', async (name, entry) => {
+  const withWarnings = [
+    'core/delivery/setup-warnings.ts',
+    'core/receiver/api-response.ts',
+    'core/receiver/credentials.ts',
+  ]
+  expect(await listBundledModules('{ apiDialect, createBillingClient }')).toEqual(expect.arrayContaining(withWarnings))
+
+  const modules = await listBundledModules(`{ ${name} }`, entry)
+  expect(modules).toContain('browser/order-client.ts')
+  expect(modules.filter((path) => withWarnings.includes(path))).toEqual([])
+})
+
 test('an empty import bundles nothing', async () => {
   expect(await listBundledModules('{}')).toEqual([])
 })

@@ -13,6 +13,7 @@ import type { Outcome, Queued } from '../model/outcome.ts'
 import { withoutUnseen } from '../model/transitions.ts'
 import { raceDeadline } from '../async.ts'
 import { assertRequiredGlobals } from '../runtime.ts'
+import { warnIfOlderThanJournal } from '../delivery/setup-warnings.ts'
 import type { HandlerRunner } from '../settled/runner.ts'
 import type { BackgroundDelivery } from '../scheduler/background.ts'
 import type { DeliveryResult, WaitBudget } from '../delivery/waiters.ts'
@@ -88,6 +89,7 @@ export class CallRunner {
     this.assertOpen()
     const opening = this.#deliveries.serialize({ ...call.operation, operationId: call.operationId }, async () => {
       const opened = await openEntry(this.#context, call, call.background ? this.#background.backlog : undefined)
+      warnIfOlderThanJournal(opened.entry)
       if (opened.kind === 'answer') return { opened }
 
       if (call.background) {

@@ -20,6 +20,7 @@ import { createRuntime } from '../runtime.ts'
 import type { Runtime } from '../runtime.ts'
 import { HandlerRunner } from '../settled/runner.ts'
 import { runHandlersInPass, toScanSource, watchHandlers } from '../settled/scan.ts'
+import { SetupWarnings } from '../delivery/setup-warnings.ts'
 import type { BillingClient, CloseOptions, WriteCall, WriteOptions } from './api.ts'
 import { readCall, readPassPlan, readRef, registerDefinition } from './call-options.ts'
 import { attachInternals } from './internals.ts'
@@ -47,14 +48,22 @@ const CLOSE_SLACK_MS = 5000
  * @throws {InvalidInputError} if an option is invalid. The error names the option.
  */
 export function createBillingClient(options: BillingClientOptions): BillingClient {
-  return createForRuntime(options, (own) => createClient(own, createRuntime(own?.fetch)))
+  const warnings = new SetupWarnings()
+  return createForRuntime(options, (own) => createClient(own, createRuntime(own?.fetch), warnings))
 }
 
 /** @internal Like `createBillingClient`, but with an injected runtime, for tests. */
-export function createClient(options: BillingClientOptions, platform: Runtime): BillingClient {
+export function createClient(
+  options: BillingClientOptions,
+  platform: Runtime,
+  warnings: SetupWarnings = new SetupWarnings(),
+): BillingClient {
   const settings = readOptions(options)
   const closing = new AbortController()
-  return assembleClient(settings, closing, createJournalAndReceiver(settings, platform, closing.signal))
+  return assembleClient(settings, closing, {
+    ...createJournalAndReceiver(settings, platform, closing.signal),
+    warnings,
+  })
 }
 
 /**
@@ -65,11 +74,11 @@ export function createClient(options: BillingClientOptions, platform: Runtime): 
 export function assembleClient(
   settings: Settings,
   closing: AbortController,
-  { journal, receiver }: WriteContext,
+  { journal, receiver, warnings }: WriteContext & { readonly warnings: SetupWarnings },
 ): BillingClient {
   const { keepAlive, policy } = settings
   const throttle = new Throttle(settings.throttle, receiver.runtime)
-  const context = { journal, receiver, policy, keepAlive, throttle, extension: new OutageExtension(journal) }
+  const context = { journal, receiver, policy, keepAlive, throttle, warnings, extension: new OutageExtension(journal) }
 
   const deliveries = new DeliveryRegistry(context)
   const background = new BackgroundDelivery(context, deliveries, settings.maxBacklog)
@@ -156,7 +165,7 @@ export function assembleClient(
     [Symbol.asyncDispose]: () => close(),
   }
 
-  attachInternals(client, { journal, receiver, settings, calls, deliveries, background, resuming, handlers })
+  attachInternals(client, { journal, receiver, settings, calls, deliveries, background, resuming, handlers, warnings })
   return client
 }
 

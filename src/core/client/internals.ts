@@ -9,6 +9,7 @@ import type { WriteContext } from '../delivery/context.ts'
 import type { ResumeRunner } from '../scheduler/resume.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { HandlerRunner } from '../settled/runner.ts'
+import type { SetupWarnings } from '../delivery/setup-warnings.ts'
 import type { BillingClient } from './api.ts'
 import type { Settings } from './options.ts'
 
@@ -28,6 +29,7 @@ export {
   openEntry,
 } from '../delivery/open-entry.ts'
 export type { Opened } from '../delivery/open-entry.ts'
+export { warnIfOlderThanJournal } from '../delivery/setup-warnings.ts'
 export { runHandlersInPass, toScanSource } from '../settled/scan.ts'
 
 export interface ClientInternals extends WriteContext {
@@ -37,6 +39,7 @@ export interface ClientInternals extends WriteContext {
   readonly background: BackgroundDelivery
   readonly resuming: ResumeRunner
   readonly handlers: HandlerRunner
+  readonly warnings: SetupWarnings
   /** Set in workerd: runs work that sends on a client instance of its own. See request-isolator.ts. */
   readonly runIsolated?: <T>(work: (client: BillingClient) => Promise<T>) => Promise<T>
 }

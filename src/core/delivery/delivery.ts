@@ -34,6 +34,7 @@ import type { Receiver } from '../receiver/receiver.ts'
 import { raceDeadline } from '../async.ts'
 import { exponentialMs } from '../backoff.ts'
 import { retryUntilDone } from '../retry.ts'
+import { warnIfOlderThanJournal } from './setup-warnings.ts'
 import { Waiters } from './waiters.ts'
 import type { DeliveryResult, WaitBudget } from './waiters.ts'
 import type { DeliveryContext, WriteContext } from './context.ts'
@@ -458,7 +459,7 @@ export class Delivery implements StepDetails {
    * @returns the delay before a call may retry; `undefined` if calls do not retry this result
    */
   async #record(begun: DeliverableEntry, reply: Reply, durationMs: number): Promise<number | undefined> {
-    const { journal, throttle, policy, receiver } = this.#context
+    const { journal, throttle, policy, receiver, warnings } = this.#context
     const attempt = begun.attemptsBegun
 
     // A response without a receipt may come from a captive portal or a gateway, and not from the billing API.
@@ -511,6 +512,15 @@ export class Delivery implements StepDetails {
     } finally {
       this.#emitAttemptEnded(attempt, facts, durationMs)
     }
+
+    warnings.checkAttempt(journal, {
+      entry: this.entry,
+      reply,
+      verdict,
+      hasCall: this.hasCall,
+      hasFixedCredentials: receiver.settings.hasFixedCredentials,
+      explain: () => receiver.explainLastAttempt(this.entry),
+    })
 
     return waitMs
   }
@@ -588,6 +598,7 @@ export class Delivery implements StepDetails {
 
     // Emitted after the commit, so that a listener finds the change in the journal.
     if (this.entry === next && event.kind === 'held') emitIfHeld(this.#context, next)
+    warnIfOlderThanJournal(this.entry)
     return this.entry === next
   }
 }

@@ -8,6 +8,7 @@ import { isPlainNo } from '../model/receipt-status.ts'
 import { isMarkedStored } from '../model/reply.ts'
 import type { HttpReply } from '../model/reply.ts'
 import type { Receipt, Rejection, Verdict } from '../model/verdict.ts'
+import { warnOnce } from '../model/warn-once.ts'
 import type { ApiDialectOptions, ApiResult, ApiWrite, ReceiptFields } from './api-description.ts'
 import type { Asked, Dialect, DialectLookUp } from './dialect.ts'
 import { readError, readFrameworkError } from './error-body.ts'
@@ -72,7 +73,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
   const fallback = base.classify(reply, asked)
   if (status >= 400 && isAboutEarlierRequest(reply, fallback)) return fallback
 
-  const result = read && tryRead(read, status, json)
+  const result = read && tryRead(read, asked.definition.kind, status, json)
   if (result?.status === 'rejected' && hasCause(result)) {
     // Not behind the key: a provider may check the token first, which an earlier attempt that has paid has used up.
     const details = { ...toRejectionDetails(result, json), status, behindKey: false }
@@ -125,12 +126,16 @@ export function requireUsableForm(verdict: Verdict, { key }: Asked): Verdict {
 }
 
 /** Reads the 200 of a look-up. */
-export function readApiLookUp(reply: HttpReply, { key }: Asked, read: Read): ReturnType<DialectLookUp['read']> {
+export function readApiLookUp(
+  reply: HttpReply,
+  { definition, key }: Asked,
+  read: Read,
+): ReturnType<DialectLookUp['read']> {
   // To a look-up, an empty body, `null`, `[]` or `{}` usually means "no such row". A `read` that goes by the HTTP status
   // would take it for a success.
   const json = parseOwnResponse(reply)
   if (!json || Object.keys(json).length === 0) return { found: 'unclear' }
-  const result = tryRead(read, reply.status, json)
+  const result = tryRead(read, definition.kind, reply.status, json)
   if (result?.status === 'succeeded') return { found: 'applied', receipt: toReceipt(result, json, key) }
   // An error with a cause is about this request, and not about the payment.
   if (result?.status !== 'rejected' || hasCause(result)) return { found: 'unclear' }
@@ -169,12 +174,17 @@ function isAboutEarlierRequest(reply: HttpReply, { kind }: Verdict): boolean {
   return kind === 'conflict' || kind === 'already-exists' || kind === 'succeeded'
 }
 
-function tryRead(read: Read, status: number, json: JsonValue): ApiResult | undefined {
+function tryRead(read: Read, kind: string, status: number, json: JsonValue): ApiResult | undefined {
   try {
     const result = read({ status, json: json ?? {} })
     if (result && ['succeeded', 'processing', 'requires-action', 'rejected'].includes(result.status)) return result
   } catch {
-    // For example, `json.data.id` throws for an error that has no `data`.
+    // For example, `json.data.id` throws for an error that has no `data`. A decline is classified correctly all the
+    // same, so it is not logged. The error is left out, because its message can quote the response.
+    if (status !== 402)
+      warnOnce(
+        `the dialect's writes.${kind}.read threw. Catch the error in read to see it, and return nothing for a response that read does not know. \`billonce alerts\` lists the writes that have stopped.`,
+      )
   }
   return undefined
 }

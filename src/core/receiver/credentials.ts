@@ -3,6 +3,8 @@ import { raceDeadline } from '../async.ts'
 import { InvalidInputError, throwInvalid } from '../errors.ts'
 import type { HoldReason, JournalEntry, StoredRequest } from '../model/entry.ts'
 import { readHeaders } from '../model/headers.ts'
+import { warnOnce } from '../model/warn-once.ts'
+import { isDevice } from '../runtime.ts'
 import type { Runtime } from '../runtime.ts'
 
 export interface CredentialsRequest {
@@ -58,7 +60,10 @@ export async function requestCredentials(
   }
 
   const pending = (async (): Promise<CredentialsResult> => {
-    const { scope, headers } = Object(await settings.credentials(request)) as Partial<Credentials>
+    const returned = await settings.credentials(request)
+    warnIfMalformed(returned)
+
+    const { scope, headers } = Object(returned) as Partial<Credentials>
     if (scope === undefined) throwInvalid('credentials', 'must return { scope, headers }')
     if (scope !== request.scope) return { held: 'other-login' }
 
@@ -74,6 +79,19 @@ export async function requestCredentials(
   const deadlineMs = runtime.monotonicMs() + CREDENTIALS_TIMEOUT_MS
   const result = await raceDeadline(runtime, pending, deadlineMs)
   return result ?? throwInvalid('credentials', 'timed out after 10 s')
+}
+
+/** In the background, no caller gets the hint for a mistake in the `credentials` function. */
+function warnIfMalformed(returned: Partial<Credentials> | undefined): void {
+  // While no user is signed in, a correct function may return nothing, or leave the scope or a device's token undefined.
+  if (!returned) return
+
+  if (!('scope' in Object(returned) && 'headers' in returned))
+    warnOnce('the credentials function returned the wrong shape, so nothing is sent. Return { scope, headers }.')
+  else if (Object.values<unknown>(returned.headers ?? {}).includes(undefined) && !isDevice())
+    warnOnce(
+      'the credentials function returned an undefined header, so nothing is sent. Check that the API key is set.',
+    )
 }
 
 /**

@@ -269,6 +269,8 @@ export class BackgroundDelivery {
     try {
       // Scan only if the count shows entries to send. Clients share that count, so an idle one makes no query of its own.
       const open = await journal.countOpen(true)
+      void this.#context.warnings.checkOtherEndpoints(journal, open, journal.place.scope)
+
       // A shared journal leases what it returns, which only helps if the entries are sent soon.
       const getLease = () =>
         isFailing() || retry.exponent > 0 || this.#mayLeaseInVain || scan.mayLeaseInVain

@@ -539,8 +539,10 @@ export class ResumeRunner {
   }
 
   async #resume(plan: PassPlan): Promise<ResumeSummary> {
-    const { journal } = this.#context
+    const { journal, warnings } = this.#context
     const open = await waitForCount(journal, journal.countOpen(), plan)
+    const checking = warnings.checkOtherEndpoints(journal, open, journal.place.scope)
+
     const pass = this.createPass(plan, this.createPacer(plan), this.createBrake())
     try {
       await pass.tryEach()
@@ -549,6 +551,8 @@ export class ResumeRunner {
     } finally {
       pass.end()
     }
+
+    await checking
     return pass.summarize(open, this.#skipped)
   }
 }

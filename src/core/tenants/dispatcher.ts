@@ -77,7 +77,10 @@ export class Dispatcher {
     let isFirst = true
     while (!signal.aborted) {
       try {
-        const open = (await countOpen()).filter(({ endpoint }) => endpoint === place.endpoint)
+        const counts = await countOpen()
+        void this.#root.warnings.checkOtherEndpoints(this.#root.journal, counts, undefined)
+
+        const open = counts.filter(({ endpoint }) => endpoint === place.endpoint)
         for (const scope of listScopes(open, ['pending', 'sending'])) this.wake(scope)
         const maxAgeMs = isFirst ? Infinity : schedule.takeDueAgeMs()
         if (hasLookUps && maxAgeMs > 0) this.#runLookUps(listScopes(open, lookUpStates), maxAgeMs)

@@ -41,7 +41,8 @@ export async function resumeScopes(
   open: readonly OpenCount[],
   plan: PassPlan,
 ): Promise<ResumeSummary> {
-  const { journal, settings } = root
+  const { journal, settings, warnings } = root
+  const checking = warnings.checkOtherEndpoints(journal, open, undefined)
   const openByScope = new Map<string, OpenCount[]>()
   for (const count of open)
     if (count.endpoint === settings.endpoint)
@@ -85,6 +86,7 @@ export async function resumeScopes(
   while (await testBraked(all, root.receiver.runtime.random))
     await Promise.all([...passes].reverse().map((one) => run(one, 'retryBraked')))
   for (const pass of all) pass.end()
+  await checking
   if (errors.length > 0) throw errors[0]
   const summaries = passes.map(({ scope, parts, pass }) =>
     pass.summarize(openByScope.get(scope) ?? [], parts.background.skipped),

@@ -74,6 +74,7 @@ export class ScopeClients {
     const client = assembleClient(settings, closing, {
       journal,
       receiver: new ScopeReceiver(root.receiver, closing.signal),
+      warnings: root.warnings,
     })
     getInternals(client).background.stops.shared = this.#gate.forScope(scope)
     client.subscribe((event) => {

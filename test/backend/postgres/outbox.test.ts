@@ -1,3 +1,4 @@
+// @fresh-modules
 /** `enqueueIn` on a real PostgreSQL server: an order and its charge in one transaction. */
 import { createBillingClient, defineWrite, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, BillingEvent } from 'billonce'
@@ -484,3 +485,12 @@ test.each(['ROLLBACK', 'ROLLBACK; BEGIN', 'ROLLBACK TO nested'])(
     expect((await pool.query(`SELECT FROM ${schema}.billonce_entries`)).rows).toEqual([])
   },
 )
+
+test('warns of usage that is older than the journal, which no worker will send', async () => {
+  const warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+  const usage = { meter: 'exports', quantity: 3, occurredAt: new Date(Date.now() - 2 * 86_400_000) }
+
+  await inTransaction((transaction) => enqueueIn(client(), transaction, 'usage', usage, { operationId: 'job-7' }))
+
+  expect(warn).toHaveBeenCalledWith(expect.stringContaining('older than the journal'))
+})

@@ -1,0 +1,199 @@
+/**
+ * Logs mistakes in the set-up, such as a wrong API key or URL. In the background no caller gets an outcome, so a worker
+ * would otherwise bill nothing and print nothing.
+ *
+ * An outage can look like such a mistake, so some rules apply only until the set-up has worked:
+ * - A client is new until a response has settled one of its writes.
+ * - Its endpoint is new if the journal has no receipt from it either.
+ *
+ * Each message is logged once per process, and contains no URL, ID, credentials or body. A faulty `credentials` or
+ * `read` function is logged where it is called, in receiver/credentials.ts and receiver/api-response.ts.
+ */
+import type { Journal } from '../journal/journal.ts'
+import type { Cursor, OpenCount } from '../journal/store.ts'
+import { isSettledByResponse } from '../model/entry.ts'
+import type { Attempt, JournalEntry } from '../model/entry.ts'
+import { explainReceipt, findMismatches } from '../model/receipt-hints.ts'
+import type { Reply } from '../model/reply.ts'
+import type { Verdict } from '../model/verdict.ts'
+import { warnOnce } from '../model/warn-once.ts'
+import { isDevice } from '../runtime.ts'
+
+interface Warning {
+  readonly when: 'always' | 'new-client' | 'new-endpoint'
+  readonly message: string
+}
+
+interface EndedAttempt {
+  /** The entry with the result of the attempt. */
+  readonly entry: JournalEntry
+  readonly reply: Reply
+  readonly verdict: Verdict
+  /** Whether a caller is waiting, who gets the outcome and its hint. */
+  readonly hasCall: boolean
+  readonly hasFixedCredentials: boolean
+  /** Returns the hint for an entry that will be retried. */
+  readonly explain: () => string | undefined
+}
+
+const SEE_MANUAL = 'See billonce/docs/troubleshooting.md.'
+const CHECK_PATH = "Check baseUrl: the write's path is appended to it, so a /v1 can be doubled."
+const OLD_URL_STAYS = 'Unless endpoint is set, stored writes stay with their old URL.'
+/** A rejected write stays open if an earlier attempt or journal may have billed it. Only this flag lists it at once. */
+const RUN_ALERTS = 'Run `billonce alerts --older-than 0s` for the next steps.'
+
+/** https://nodejs.org/api/tls.html#x509-certificate-error-codes */
+const UNTRUSTED_CERTIFICATE_CODE = /SELF_SIGNED_CERT|^UNABLE_TO_(GET_ISSUER_CERT|VERIFY_LEAF_SIGNATURE)/
+const WRONG_SERVER_CODE = /^(ECONNREFUSED|ENOTFOUND|EPROTO)$|^(ERR_SSL|ERR_TLS|CERT)_/
+
+/**
+ * Remembers whether a client's set-up has worked. The short-lived clients of tenants and of workerd's requests share one
+ * instance, or each of them would be new. It holds no journal or promise, which workerd ties to one request.
+ */
+export class SetupWarnings {
+  #isNewClient = true
+  /** The messages for which the journal was searched. No index serves that search, so an outage must not repeat it. */
+  readonly #searched = new Set<string>()
+
+  checkAttempt(journal: Journal, attempt: EndedAttempt): void {
+    const warning = findAttemptWarning(attempt)
+
+    // A retry must not wait for a log line.
+    if (warning?.when === 'new-endpoint') void this.#warnIfNewEndpoint(journal, warning.message)
+    else if (warning && (warning.when === 'always' || this.#isNewClient)) warnOnce(warning.message)
+
+    if (isSettledByResponse(attempt.entry)) this.#isNewClient = false
+  }
+
+  /**
+   * Warns if `baseUrl` seems to have changed while writes were waiting. Never rejects.
+   *
+   * @param open the counts of all endpoints
+   * @param scope `undefined` for all scopes
+   */
+  async checkOtherEndpoints(journal: Journal, open: readonly OpenCount[], scope: string | undefined): Promise<void> {
+    const isStranded = (count: OpenCount): boolean => {
+      const isWaiting = count.count > 0 && (count.state === 'pending' || count.state === 'sending')
+      // An endpoint with a name, such as that of Stripe's orders, does not depend on a URL.
+      const isOtherUrl = count.endpoint !== journal.place.endpoint && /^https?:/.test(count.endpoint)
+      return isWaiting && isOtherUrl && (scope === undefined || count.scope === scope)
+    }
+    if (!open.some(isStranded)) return
+
+    const searching = this.#warnIfNewEndpoint(
+      journal,
+      `writes are waiting under another baseUrl, and this client does not send them. If that URL meant the same server, call resume() on a temporary client with the new baseUrl, and as endpoint the old one with a trailing slash. ${SEE_MANUAL}`,
+    )
+    // The process may exit right after `resume()`. The deadline of 0 has passed, so a slow search delays it only briefly.
+    await journal.waitForLastStep(searching, 0)
+  }
+
+  async #warnIfNewEndpoint(journal: Journal, message: string): Promise<void> {
+    if (!this.#isNewClient || this.#searched.has(message)) return
+    this.#searched.add(message)
+
+    const mayHaveWorked = await hasReceipt(journal).catch(() => true)
+    if (!mayHaveWorked) warnOnce(message)
+  }
+}
+
+/** Warns if the entry has stopped because its event is older than the journal. */
+export function warnIfOlderThanJournal(entry: JournalEntry): void {
+  if (entry.state !== 'unknown') return
+
+  const isUnsentWithoutKey = entry.reason === 'takes-no-key' && entry.mayPredateJournal && entry.attemptsBegun === 0
+  if (entry.reason === 'may-predate-journal' || isUnsentWithoutKey)
+    warnOnce(
+      `a write was not sent, because its event is older than the journal. \`billonce alerts\` lists it. If no lost journal has billed it, record "not applied" as evidence, then call retryOperation. ${SEE_MANUAL}`,
+    )
+}
+
+function findAttemptWarning(attempt: EndedAttempt): Warning | undefined {
+  const { entry, hasCall, verdict } = attempt
+
+  if (verdict.kind === 'not-accepted' && verdict.reason === 'misrouted') return findPathWarning(attempt)
+
+  // On a device, expired sessions, dead networks and captive portals are part of an ordinary day.
+  if (verdict.kind === 'not-accepted') return isDevice() ? undefined : findCredentialsWarning(attempt)
+  if (verdict.kind === 'unclear') return isDevice() ? undefined : findServerWarning(attempt)
+
+  if (hasCall) return undefined
+
+  if (verdict.kind === 'refused' && verdict.rejection.kind === 'invalid') {
+    const message =
+      verdict.rejection.status === 404
+        ? `the server rejected a background write with 404. ${CHECK_PATH} ${OLD_URL_STAYS} ${RUN_ALERTS} ${SEE_MANUAL}`
+        : `the server rejected a background write as invalid, for example for a wrong meter or customer. ${RUN_ALERTS}`
+    return { when: 'always', message }
+  }
+
+  if (verdict.kind !== 'receipt-differs') return undefined
+
+  // Any other receipt that differs says that the write has failed, which is a decline.
+  const isOwnFormat = verdict.why === 'not-a-receipt' || findMismatches(entry.expected, verdict.receipt).length > 0
+  const hint = isOwnFormat && explainReceipt(entry)
+  return hint ? { when: 'always', message: `a background write is unknown. ${hint} ${SEE_MANUAL}` } : undefined
+}
+
+function findPathWarning({ entry }: EndedAttempt): Warning | undefined {
+  const status = entry.attempts.at(-1)?.status
+  // A captive portal that serves only its sign-in page can respond to a POST with 405.
+  if (isDevice() && status !== 404) return undefined
+
+  const message = `a write did not reach the billing API (${status}). ${CHECK_PATH} ${OLD_URL_STAYS} ${SEE_MANUAL}`
+  return { when: 'new-client', message }
+}
+
+function findCredentialsWarning({ entry, hasFixedCredentials }: EndedAttempt): Warning | undefined {
+  const message =
+    'the server rejected credentials (401 or 403). Check the API key and its permissions, then call start() or resume() to send the waiting writes.'
+  if (!isUnauthorized(entry.attempts.at(-1))) return undefined
+  if (hasFixedCredentials) return { when: 'always', message }
+
+  // A function learns of an expired token from `previousStatus`, so each write may get one 401 before it is renewed.
+  return isUnauthorized(entry.attempts.at(-2)) ? { when: 'new-client', message } : undefined
+}
+
+function isUnauthorized({ status, why }: Partial<Attempt> = {}): boolean {
+  return why === 'unauthorized' && (status === 401 || status === 403)
+}
+
+/** The rules for an attempt without a clear result. */
+function findServerWarning({ entry, explain, hasCall, reply }: EndedAttempt): Warning | undefined {
+  const { bodyFault, networkCode = '', status, why } = entry.attempts.at(-1) ?? {}
+  if (why === 'server-error') return undefined
+
+  if (UNTRUSTED_CERTIFICATE_CODE.test(networkCode)) {
+    const message = `the server's TLS certificate is not trusted (${networkCode}). If its issuer is your own, trust it with NODE_EXTRA_CA_CERTS, and restart.`
+    return { when: 'new-client', message }
+  }
+
+  if (WRONG_SERVER_CODE.test(networkCode)) return toWrongServerWarning(`no response (${networkCode})`)
+  if (reply.kind === 'lost' || reply.status >= 500) return undefined
+  if (reply.isRedirect) return toWrongServerWarning('a redirect, which is never followed')
+  if (reply.body.trimStart().startsWith('<')) return toWrongServerWarning('an HTML page')
+
+  // A 202, or JSON without an ID that is retried, can mean that the server is still working.
+  const isOwnFormat = bodyFault && bodyFault !== 'no-id' && status !== 202
+  if (!isOwnFormat || hasCall) return undefined
+  return { when: 'new-endpoint', message: `a background write is unknown. ${explain()} ${SEE_MANUAL}` }
+}
+
+function toWrongServerWarning(received: string): Warning {
+  const message = `a write got ${received}. Check the scheme, host and port of baseUrl, and that the billing API runs there. ${OLD_URL_STAYS} ${SEE_MANUAL}`
+  return { when: 'new-endpoint', message }
+}
+
+/** Reads the store directly, because a failed search harms no write, and must not emit `storage-fault`. */
+async function hasReceipt({ place, store }: Journal): Promise<boolean> {
+  const filter = { endpoint: place.endpoint, states: ['succeeded', 'accepted'] } as const
+
+  let after: Cursor | undefined
+  do {
+    const page = await store.list(filter, 1, after)
+    if (page.entries.length + page.unreadable > 0) return true
+    after = page.next
+  } while (after !== undefined)
+
+  return false
+}
