@@ -12,7 +12,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { createBillingClient } from 'billonce'
+import { createBillingClient, standard } from 'billonce'
 import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 
@@ -25,6 +25,7 @@ function runShop(baseUrl: string, warehouse: string): void {
   const billing = createBillingClient({
     baseUrl,
     scope: 'shop/test',
+    dialect: standard({ statuses: { paid: 'succeeded', '*': 'processing' } }), // an unknown status does not ship
     retry: { maxAttempts: 2 }, // only so that a short outage outlasts the call
     onSettled: {
       // Runs at least once for each final outcome, in this process or a later one. If it throws, it runs again.

@@ -30,8 +30,10 @@ import { listLookAlikes, parseObjectId, readName } from '../core/model/identifie
 import { roundNearWhole } from '../core/model/money.ts'
 import { readReceipt } from '../core/model/receipt.ts'
 import type { Outcome } from '../core/model/outcome.ts'
-import { findFailureFlag, interpretStatus } from '../core/model/receipt-status.ts'
-import type { StatusMeaning } from '../core/model/receipt-status.ts'
+import { findFailureFlag, isProgress } from '../core/model/receipt-status.ts'
+import { readReceiptStatus, WITHOUT_GUESSES } from '../core/model/charge-status.ts'
+import type { StatusReading } from '../core/model/charge-status.ts'
+import { warnOfEvidenceStatus, warnOfUnknownStatus } from '../core/receiver/status-warning.ts'
 import { toSentRequest } from '../core/model/sent-request.ts'
 import type { SentRequest } from '../core/model/sent-request.ts'
 import type { Receipt, Rejection } from '../core/model/verdict.ts'
@@ -299,12 +301,19 @@ function toEntryView(context: WriteContext, entry: JournalEntry): EntryView {
 
 async function runUserLookUp(billing: BillingClient, entry: JournalEntry, lookUp: LookUp): Promise<LookUpFinding> {
   const result = await lookUp(toEntryView(getInternals(billing), entry))
+
   // If the receipt shows a payment that is still in progress, report `unclear`, which leaves the entry unchanged.
-  const meaning =
-    result.found === 'applied'
-      ? classifyReceiptStatus(getInternals(billing).receiver, entry, parseReceiptJson(result.receipt))
-      : undefined
-  if (meaning === 'processing' || meaning === 'requires_action') return { found: 'unclear' }
+  if (result.found === 'applied') {
+    const reply = parseReceiptJson(result.receipt)
+    const { status } = reply
+    const receipt = { reply, ...(typeof status === 'string' && { status }) }
+    const reading = classifyReceiptStatus(getInternals(billing).receiver, entry, receipt)
+    if (isProgress(reading.meaning)) {
+      warnOfUnknownStatus(reading)
+      return { found: 'unclear' }
+    }
+  }
+
   return result.found === 'unclear' ? result : readEntryEvidence(billing, entry, { source: 'look-up', ...result })
 }
 
@@ -404,26 +413,32 @@ function readEvidenceReceipt(receiver: Receiver, entry: Pick<JournalEntry, 'kind
   if (!receipt) throwInvalid('receipt', `must be the billing API's receipt for a ${kind}, with an id${why}`)
   if (rounded.has(receipt.id))
     throwInvalid('receipt', 'has an id beyond 2^53 - 1, which JSON.parse has rounded; pass the receipt as a string')
-  const meaning = classifyReceiptStatus(receiver, entry, receipt)
+
+  // The caller has said that the write is applied, which counts for more than a status that billonce does not know.
+  const { isKnown, meaning, field } = classifyReceiptStatus(receiver, entry, receipt)
+  if (!isKnown) {
+    warnOfEvidenceStatus(field)
+    return receipt
+  }
+
+  const status = field ? `${field.name} ${field.value}` : `status ${receipt.status ?? ''}`
   const flag = findFailureFlag(receipt)
   if (meaning === 'not-applied')
-    throwInvalid(
-      'receipt',
-      `has ${flag ? `${flag}: false` : `status ${receipt.status ?? ''}`}; if that is final, pass found: 'not-applied'`,
-    )
-  if (meaning === 'processing' || meaning === 'requires_action')
-    throwInvalid('receipt', `has status ${receipt.status ?? ''}, which is not final`)
+    throwInvalid('receipt', `has ${flag ? `${flag}: false` : status}; if that is final, pass found: 'not-applied'`)
+  if (isProgress(meaning)) throwInvalid('receipt', `has ${status}, which is not final`)
   return receipt
 }
 
-/** Interprets a receipt's status with the entry's dialect. Returns `undefined` for an unrecognized status. */
+/** Interprets a receipt's status with the entry's dialect. */
 function classifyReceiptStatus(
   receiver: Receiver,
   entry: Pick<JournalEntry, 'kind'> & Partial<Pick<JournalEntry, 'dialect'>>,
-  receipt: object,
-): StatusMeaning | undefined {
+  receipt: Pick<Receipt, 'reply' | 'status'>,
+): StatusReading {
   const { dialect = receiver.settings.dialect } = entry
-  return interpretStatus(receipt, entry.kind, receiver.findDialect({ dialect })?.statuses)
+  // A dialect that this client lacks may know the status.
+  const { statuses } = receiver.findDialect({ dialect }) ?? { statuses: WITHOUT_GUESSES }
+  return readReceiptStatus(receipt, entry.kind, statuses)
 }
 
 function readEvidenceSource(given: EvidenceInput): EvidenceSource {

@@ -1,5 +1,5 @@
 /** Runs the client and the three calls of docs/client.md. */
-import { createBillingClient, memoryJournal } from 'billonce'
+import { createBillingClient, memoryJournal, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { createFakeApi, status as respondWith } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
@@ -42,7 +42,7 @@ describe('the first example charges once and ships once', () => {
     const running = runBlock(
       'docs/client.md',
       ['shipOrder', 'billing.charge('],
-      { createBillingClient: create, shipOrder },
+      { createBillingClient: create, shipOrder, standard },
       'outcome',
     )
     running.then(() => isResumedElsewhere && worker.kill()).catch(() => {})

@@ -1,5 +1,5 @@
 /** Runs the first example of the README and of docs/results.md, and counts charges and shipped orders. */
-import { memoryJournal, type BillingClient } from 'billonce'
+import { memoryJournal, standard, type BillingClient } from 'billonce'
 import { createFakeApi, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { MINUTE_MS } from '../../src/core/model/time.ts'
@@ -16,7 +16,7 @@ describe.each([
   async function run(page: string, scope: object): Promise<void> {
     const api = createFakeApi({ faults: [status(code, { kind: 'charge', times: 6, body: { error: { code: 'no' } } })] })
     const { createBillingClient } = createKillable(memoryJournal(), api.fetch)
-    const given = { ...scope, createBillingClient, createFakeApi: () => api }
+    const given = { ...scope, createBillingClient, standard, createFakeApi: () => api }
     const marker = page === 'README.md' ? 'createFakeApi()' : 'onSettled'
     const billing = await settled(runBlock<BillingClient>(page, marker, given, 'billing'))
     if (page !== 'README.md')

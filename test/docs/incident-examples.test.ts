@@ -1,7 +1,7 @@
 /** Runs the examples of the pages on retries, results and incidents, and compares their output with the page's. */
 import { writeFileSync } from 'node:fs'
 import { format } from 'node:util'
-import { createBillingClient, memoryJournal } from 'billonce'
+import { createBillingClient, memoryJournal, standard } from 'billonce'
 import type { BillingClient, BillingClientOptions, ChargeParams } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
@@ -42,7 +42,7 @@ describe('the programs', () => {
   test('results.md: the order ships after the call has returned', async () => {
     const api = createFakeApi({ faults: [status(429, { request: 1 })] })
     const shipOrder = (id: string) => console.log('shipped', id)
-    const scope = { ...createKillable(memoryJournal(), api.fetch), shipOrder, console }
+    const scope = { ...createKillable(memoryJournal(), api.fetch), shipOrder, standard, console }
 
     const markers = ['onSettled', 'the call returned']
     const billing = await settled(runBlock<BillingClient>('docs/results.md', markers, scope, 'billing'))

@@ -1,4 +1,5 @@
-/** Explains why a receipt did not count as a success. Hints end up in logs, so they name fields and never their values. */
+/** Explains why a receipt did not count as a success. Hints end up in logs, so they quote no value but a status. */
+import { describeStatusField, isPaymentField, listStatusFields } from './charge-status.ts'
 import type { JournalEntry } from './entry.ts'
 import { matchesRequest } from './receipt.ts'
 import { findFailureFlag, isUnpaidCharge } from './receipt-status.ts'
@@ -31,6 +32,15 @@ export function explainReceipt(entry: JournalEntry): string | undefined {
   const fields = findMismatches(entry.expected, receipt)
   if (fields.length > 0) return `The receipt differs from the request in ${fields.join(', ')}.`
   if (flag) return `The receipt has ${flag}: false.`
+
+  // Another field may have held the charge, beside a `status` that says "ok".
+  if (entry.kind === 'charge' && !receipt.isDescribed) {
+    const statusFields = listStatusFields(receipt).filter((field, index) => index === 0 || isPaymentField(field))
+    if (receipt.reply['paid'] === false) statusFields.push({ name: 'paid', value: 'false' })
+    if (statusFields.some(({ value }) => value !== receipt.status))
+      return `The receipt has ${statusFields.map(describeStatusField).join(' and ')}.`
+  }
+
   // The status comes from the server: keep it short and on one line.
   const status = typeof receipt.status === 'string' && receipt.status.slice(0, 40).replace(/\p{C}/gu, ' ')
   return status ? `The receipt has the status "${status}".` : undefined

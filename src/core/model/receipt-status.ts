@@ -6,7 +6,10 @@ import type { Progress, Receipt } from './verdict.ts'
 /** What a status means: still in progress, ended without an effect, or applied. */
 export type StatusMeaning = Progress | 'not-applied' | 'applied'
 
-/** Maps a server's custom status strings to their meaning, such as `{ collecting: 'processing' }`. */
+/**
+ * Maps a server's custom status strings to their meaning, such as `{ collecting: 'processing' }`. `''` stands for a
+ * missing status, and `'*'` for every status of a charge that neither this map nor billonce knows.
+ */
 export type Statuses = Readonly<Record<string, 'succeeded' | 'failed' | Progress>>
 
 /**
@@ -37,7 +40,7 @@ const CHARGE_FAILED = /^((un|not)paid|blocked|(charge|payment|transaction)(cance
  * unless it has `success: false` or `ok: false`.
  *
  * @param statuses custom statuses, which take precedence over the built-in ones
- * @returns `undefined` for an unknown status, which callers treat as applied
+ * @returns `undefined` for an unknown status. charge-status.ts decides what that means
  */
 export function interpretStatus(receipt: object, kind: string, statuses: Statuses = {}): StatusMeaning | undefined {
   const status = readStatus(receipt)
@@ -85,10 +88,11 @@ function readStatus(receipt: object): string {
   return 'status' in receipt && typeof receipt.status === 'string' ? receipt.status : ''
 }
 
-function findCustomName(status: string, statuses: Statuses): string | undefined {
+export function findCustomName(status: string, statuses: Statuses): string | undefined {
   return Object.keys(statuses).find((name) => normalizeStatus(name) === normalizeStatus(status))
 }
 
-function normalizeStatus(status: string): string {
-  return status.toLowerCase().replace(/[\s_-]+/g, '')
+/** Removes case and separators. A minus sign stays, because `-1` is often the opposite of `1`. */
+export function normalizeStatus(status: string): string {
+  return status.toLowerCase().replace(/(?!^-\d)[\s_-]/g, '')
 }

@@ -25,6 +25,8 @@ interface Rules {
   readonly checksKeyFirst: boolean
 }
 
+const NOT_A_RECEIPT: Verdict = { kind: 'unclear', why: 'not-a-receipt' }
+
 /** These are about the credentials or the timing of one request, and say nothing about the write. */
 const NOT_ABOUT_THE_WRITE = [401, 407, 408, 425, 429]
 
@@ -70,7 +72,9 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
   if (json === undefined) return base.classify(received, asked)
   const reply = toJsonResponse(received, json)
   const { status } = reply
-  const fallback = base.classify(reply, asked)
+
+  // Only `read` judges a 2xx, so `standard()` must not warn about its status.
+  const fallback = read && status < 300 ? NOT_A_RECEIPT : base.classify(reply, asked)
   if (status >= 400 && isAboutEarlierRequest(reply, fallback)) return fallback
 
   const result = read && tryRead(read, asked.definition.kind, status, json)
@@ -103,7 +107,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
     if (result.status === 'processing') return { kind: 'accepted', receipt, progress: 'processing' }
     return { kind: 'succeeded', receipt }
   }
-  if (status < 300 && (read || fallback.kind === 'unclear')) {
+  if (status < 300 && fallback.kind === 'unclear') {
     const receipt = { id: asked.key, reply: toStoredBody(json) }
     const isUnderstood =
       status <= 201 &&

@@ -1,4 +1,5 @@
 import { mustBe } from '../errors.ts'
+import { WITHOUT_GUESSES } from '../model/charge-status.ts'
 import { encodeJson } from '../model/operation.ts'
 import { isProofOfUnpaid } from './backend-error.ts'
 import type { Dialect } from './dialect.ts'
@@ -77,7 +78,7 @@ function createBackendDialect(): Dialect {
     name: 'backend',
     checkedOn: '2026-12-17',
     takesByName: true,
-    statuses: {},
+    statuses: WITHOUT_GUESSES,
     keyRetentionMs: () => KEY_RETENTION_MS,
     // Do not compare the receipt with the request: the backend sets the price, and a paid order stays paid.
     repeats: () => [],

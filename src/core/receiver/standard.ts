@@ -3,6 +3,7 @@
  * draft-ietf-httpapi-idempotency-key-header-07 and most billing APIs.
  */
 import { mustBe } from '../errors.ts'
+import { readReceiptStatus } from '../model/charge-status.ts'
 import { readHeaders } from '../model/headers.ts'
 import { encodeJson, readPath } from '../model/operation.ts'
 import { matchesRequest } from '../model/receipt.ts'
@@ -16,6 +17,7 @@ import type { NotAccepted, Receipt, Rejection, Verdict } from '../model/verdict.
 import type { Asked, Dialect, DialectLookUp, LookedUp } from './dialect.ts'
 import { confirmsWrite, readError, readFrameworkError } from './error-body.ts'
 import { readJsonBody } from './json-body.ts'
+import { warnOfUnknownStatus } from './status-warning.ts'
 
 export interface StandardOptions {
   /** Paths under `baseUrl` by kind, such as `{ charge: 'v2/payments' }`. @default the path of the definition */
@@ -75,7 +77,11 @@ export interface StandardOptions {
   readonly doneIfExists?: readonly string[] | undefined
   /**
    * Meanings of the server's own `status` values, such as `{ 'im Einzug': 'processing' }`. Case, spaces, `_` and `-`
-   * are ignored. An unrecognized status counts as `succeeded` and emits an `unknown-status` event.
+   * are ignored. A charge's status may also be in a field such as `payment_status` or `state`.
+   *
+   * List your server's paid statuses, and add `'*': 'processing'`. A charge with any unknown status is then `accepted`,
+   * until a look-up or a webhook settles it. Without `'*'`, it is `accepted` if the status sounds unpaid, and otherwise
+   * `succeeded`, each with a warning. For other writes, an unknown status always counts as `succeeded`.
    * @default the statuses of the major payment APIs
    */
   readonly statuses?: Statuses | undefined
@@ -290,18 +296,22 @@ export function createLookUp(
       if (reply.status === 404 && isLookUpMiss(reply, asked)) return { found: 'nothing', conclusive: false }
 
       const receipt = reply.status === 200 ? tryReadReceipt(reply, asked) : undefined
-      const meaning = receipt && interpretStatus(receipt, asked.definition.kind, mergeStatuses(statuses, asked))
-      if (!receipt || isProgress(meaning)) return { found: 'unclear' }
-      if (meaning !== 'not-applied') return { found: 'applied', receipt }
+      if (!receipt) return { found: 'unclear' }
+
+      const isOurs = matchesRequest(asked.expected, receipt)
+      const reading = readReceiptStatus(receipt, asked.definition.kind, mergeStatuses(statuses, asked))
+      if (isOurs) warnOfUnknownStatus(reading)
+      if (isProgress(reading.meaning)) return { found: 'unclear' }
+      if (reading.meaning === 'applied') return { found: 'applied', receipt }
 
       // A failed receipt that does not match our request belongs to a different payment, so it proves nothing.
-      if (!matchesRequest(asked.expected, receipt)) return { found: 'unclear' }
+      if (!isOurs) return { found: 'unclear' }
 
       const { code } = receipt.reply
       const rejection: Rejection = {
         kind: 'not-applied',
         // Prefer the receipt's failure code to its status.
-        code: typeof code === 'string' ? code : (receipt.status ?? ''),
+        code: typeof code === 'string' ? code : (reading.field?.value ?? receipt.status ?? ''),
         status: reply.status,
         behindKey: true,
       }
@@ -344,11 +354,14 @@ export function classify(
   // A 202, or a "processing" response without an ID, gives us nothing to look up later. Both are classified as
   // `unclear` below, and therefore retried.
   if (receipt && status !== 202) {
-    const meaning = interpretStatus(receipt, asked.definition.kind, statuses)
+    const reading = readReceiptStatus(receipt, asked.definition.kind, statuses)
+    const { meaning } = reading
 
     // A 2xx whose receipt mismatches or says "failed" is neither a success nor a rejection. It needs manual review.
     const needsReview = !matchesRequest(asked.expected, receipt) || meaning === 'not-applied'
     if (needsReview) return { kind: 'receipt-differs', receipt }
+
+    warnOfUnknownStatus(reading)
     if (!isProgress(meaning)) return { kind: 'succeeded', receipt }
 
     const nextAction = readJsonBody(reply)?.['nextAction']

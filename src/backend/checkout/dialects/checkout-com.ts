@@ -1,4 +1,5 @@
 /** Card tokens at Checkout.com (https://api-reference.checkout.com/#operation/requestAPaymentOrPayout). */
+import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
 import { warnOnce } from '../../../core/model/warn-once.ts'
 import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
 import { apiDialect } from '../../../core/receiver/api-dialect.ts'
@@ -41,6 +42,7 @@ export function checkoutCom(options: ProviderOptions): Dialect {
     key: { header: 'Cko-Idempotency-Key' },
     checksKeyFirst: true,
     keepsRejections: true,
+    statuses: WITHOUT_GUESSES,
     writes: {
       charge: {
         path: '/payments',

@@ -1,5 +1,6 @@
 /** Mollie's hosted page, and its card tokens (https://docs.mollie.com/reference/create-payment). */
 import { mustBe } from '../../../core/errors.ts'
+import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
 import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
 import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
 import { apiDialect } from '../../../core/receiver/api-dialect.ts'
@@ -71,6 +72,7 @@ export function mollie(options: MollieOptions): Dialect {
       // Another 400 may mean that the idempotency key has paid already. As a 2xx that `read` does not know, it ends as `unknown`.
       return 202
     },
+    statuses: WITHOUT_GUESSES,
     writes: {
       charge: {
         path: '/v2/payments',

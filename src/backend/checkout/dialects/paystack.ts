@@ -1,5 +1,6 @@
 /** Paystack's hosted page (https://paystack.com/docs/api/transaction/). */
 import { mustBe } from '../../../core/errors.ts'
+import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
 import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
 import { apiDialect } from '../../../core/receiver/api-dialect.ts'
 import type { Dialect } from '../../../core/receiver/dialect.ts'
@@ -22,6 +23,7 @@ export function paystack(options: ProviderOptions): Dialect {
   const dialect = apiDialect({
     name: 'paystack',
     key: 'none',
+    statuses: WITHOUT_GUESSES,
     writes: {
       charge: {
         path: '/transaction/initialize',

@@ -1,4 +1,5 @@
 /** Razorpay's pop-up, which pays one of Razorpay's orders (https://razorpay.com/docs/api/orders/). */
+import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
 import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
 import { apiDialect } from '../../../core/receiver/api-dialect.ts'
 import type { Dialect } from '../../../core/receiver/dialect.ts'
@@ -24,6 +25,7 @@ export function razorpay(options: InPageOptions = {}): Dialect {
   const dialect = apiDialect({
     name: 'razorpay',
     key: 'none',
+    statuses: WITHOUT_GUESSES,
     writes: {
       charge: {
         path: '/v1/orders',

@@ -1,5 +1,6 @@
 /** Card tokens at Square (https://developer.squareup.com/reference/square/payments-api/create-payment). */
 import { mustBe } from '../../../core/errors.ts'
+import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
 import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
 import { apiDialect } from '../../../core/receiver/api-dialect.ts'
 import type { Dialect } from '../../../core/receiver/dialect.ts'
@@ -52,6 +53,7 @@ export function square(options: InPageOptions = {}): Dialect {
     // It has the category of a decline, but is to be repeated with its key.
     correctStatus: ({ json }) =>
       json.errors.some(({ code }: SquareError) => code === 'TEMPORARY_ERROR') ? 500 : undefined,
+    statuses: WITHOUT_GUESSES,
     writes: {
       charge: {
         path: '/v2/payments',
