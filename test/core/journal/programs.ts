@@ -30,8 +30,12 @@ export interface ProgramOptions {
 }
 
 export function startProgram(args: readonly (string | number)[], options: ProgramOptions = {}): Program {
+  const { uid, gid, cwd } = options
+  // The program switches users itself, once it has loaded. With spawn's `uid`, that user would have to read Node and
+  // the bundle, which fails if either is in a private folder such as /root.
   const child = spawn(process.execPath, ['--no-warnings', file, ...args.map(String)], {
-    ...options,
+    cwd,
+    env: { ...process.env, RUN_AS_UID: uid?.toString(), RUN_AS_GID: gid?.toString() },
     stdio: ['ignore', 'pipe', 'pipe'],
   })
   const kill = (): void => void child.kill('SIGKILL')

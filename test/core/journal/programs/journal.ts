@@ -11,6 +11,14 @@ import { sampleEntry } from '../../../../src/testing/store-suite.ts'
 const [command = '', path = '', number = '0', name = String(process.pid)] = process.argv.slice(2)
 const count = Number(number)
 
+const { RUN_AS_UID, RUN_AS_GID } = process.env
+if (RUN_AS_UID !== undefined) {
+  // The user comes last, because only root may change its groups.
+  process.setgroups!([])
+  if (RUN_AS_GID !== undefined) process.setgid!(Number(RUN_AS_GID))
+  process.setuid!(Number(RUN_AS_UID))
+}
+
 function tell(line: unknown): void {
   writeSync(1, `${JSON.stringify(line)}\n`)
 }
