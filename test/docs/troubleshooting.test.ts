@@ -108,7 +108,8 @@ test.each([
   ['that a JSON 404 has rejected', json404, 2000],
 ])('a changed baseUrl: the temporary client bills writes %s', async (_name, respond, waitMs) => {
   const { api, client, expectBilled, run } = setUp(respond)
-  const wrong = client(WRONG_URL)
+  const onSettled = { charge: vi.fn<() => void>() }
+  const wrong = client({ ...WRONG_URL, onSettled })
   await wrong.charge(price, { ...order, background: true })
   await wrong.recordUsage(usage, { ...order, background: true })
   await wrong.consumeCredits({ amount: 5 }, { ...order, background: true })
@@ -119,11 +120,13 @@ test.each([
   await client().resume()
   expect(api.ledger.effects).toHaveLength(0)
 
-  await run('const temporary')
+  await run('const temporary', { createBillingClient: (options: object) => client({ ...options, onSettled }) })
+  expect(onSettled.charge.mock.lastCall?.at(0)).toMatchObject({ status: 'succeeded' })
   await expectBilled(3)
 
   await run('const temporary')
   await expect(client().charge(price, order)).rejects.toThrow(OperationConflictError)
+  await expect(client().charge(price, order)).rejects.toMatchObject({ entry: { state: 'succeeded' } })
   await expectBilled(3)
 })
 
@@ -132,6 +135,7 @@ test('a changed baseUrl: a rejection that the caller saw needs the next revision
   await client(WRONG_URL).charge(price, order)
   await run('const temporary')
   await expectBilled(0)
+  await expect(client().charge(price, order)).rejects.toThrow(/temporary client.*next revision/)
 
   await run('const corrected', { billing: client({ endpoint: `${WRONG_URL.baseUrl}/` }) })
   await expectBilled(1)

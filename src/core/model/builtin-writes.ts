@@ -177,7 +177,7 @@ function readEach<P extends object>(
     if (!Object.hasOwn(readers, name))
       throwInvalid(
         name,
-        'is not a parameter of this write; your own data goes into metadata, or into a write made with jsonWrite',
+        `is not a parameter of this write, which takes ${Object.keys(readers).join(', ')}; your own data goes into metadata, or into a write made with jsonWrite`,
       )
   }
   const read: Record<string, unknown> = {}

@@ -225,13 +225,15 @@ function assertNoOtherOwner(
     )
   }
 
-  const elsewhere = sameOperation.find(
-    (entry) => entry.endpoint !== wanted.endpoint && !(entry.endpointNamed && wanted.endpointNamed),
-  )
+  // The latest revision, or the error would call an operation rejected whose retry has been billed.
+  const [elsewhere] = sameOperation
+    .filter((entry) => entry.endpoint !== wanted.endpoint && !(entry.endpointNamed && wanted.endpointNamed))
+    .sort((a, b) => b.revision - a.revision)
   if (elsewhere) {
     // A temporary client, because with another `endpoint` this one would no longer send the writes that it has stored.
     const advice = `If it is the same server, repeat the call on a temporary client with this baseUrl and endpoint: '${elsewhere.endpoint}'.`
-    throw createConflictError(elsewhere, ['endpoint'], advice)
+    const afterRejection = elsewhere.state === 'rejected' ? ` ${adviseOnOtherParams(elsewhere, [], wanted)}` : ''
+    throw createConflictError(elsewhere, ['endpoint'], advice + afterRejection)
   }
 }
 

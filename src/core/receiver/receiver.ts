@@ -246,7 +246,7 @@ export class Receiver {
     const hasStatusPath = this.findDialect(entry)?.statusLookUps?.has(entry.kind)
     if (!hasStatusPath)
       warnOnce(
-        `a ${entry.kind} is accepted, but the dialect ${entry.dialect.name} has no statusPath or lookUp for it. onSettled gets its result only after recordEvidence.`,
+        `a ${entry.kind} is accepted, but the dialect ${entry.dialect.name} has no lookUp for it, and no statusPath (an option of apiDialect). onSettled gets its result only after recordEvidence.`,
       )
   }
 
