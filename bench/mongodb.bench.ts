@@ -19,7 +19,8 @@ import { firstRound, roundsOr, sized } from './size.ts'
 const ROUNDS = roundsOr(9)
 const [FEW, MANY] = [sized(10_000, 1000), sized(100_000, 2000)]
 const MIN_IDLE_MS = sized(65_000, 0)
-const DURABLE = { writeConcern: { w: 'majority', j: true, wtimeout: 5000 } } as const
+/** What the journal sends to a standalone server. With `w: 'majority'`, the baseline would not wait for the disk. */
+const DURABLE = { writeConcern: { w: 1, j: true, wtimeout: 5000 } } as const
 const PRICE = { customer: 'cus_1', amount: 1250, currency: 'eur' }
 
 type Operate = (operationId: string) => Promise<unknown>

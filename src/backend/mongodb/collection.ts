@@ -10,12 +10,18 @@ const BSON_OPTIONS = { promoteValues: true }
 /**
  * These override the connection's defaults. With `w: 1`, a failover loses writes, and without `j`, so does a crash:
  * https://www.mongodb.com/docs/manual/reference/write-concern/
- *
- * A standalone server can still lose its last writes (seen in 8.3.7). For a majority, MongoDB only starts the disk flush,
- * and relies on the wait for replication to cover it. It waits for the flush itself only with `w: 1`. See
- * `waitForWriteConcern` in https://github.com/mongodb/mongo/blob/master/src/mongo/db/write_concern.cpp
  */
-const WRITE_OPTIONS = { ...BSON_OPTIONS, writeConcern: { w: 'majority', j: true, wtimeout: 5000 } }
+const MAJORITY_CONCERN = { w: 'majority', j: true, wtimeout: 5000 }
+/**
+ * For a majority, MongoDB 8 only starts the disk flush, and relies on the wait for replication to cover it. A standalone
+ * server has no replication, so it would confirm a write that a crash can still lose. With `w: 1`, it waits. See
+ * `waitForWriteConcern` in https://github.com/mongodb/mongo/blob/master/src/mongo/db/write_concern.cpp
+ *
+ * Leaving `w` to the server is not safe either, because a replica set with an arbiter can default to 1.
+ */
+const STANDALONE_CONCERN = { ...MAJORITY_CONCERN, w: 1 }
+/** A standalone server can be converted to a replica set while this process is idle, and so sees no error. */
+const MAX_TOPOLOGY_AGE_MS = 60_000
 /** What this reads is never rolled back: https://www.mongodb.com/docs/manual/reference/read-concern-majority/ */
 const READ_OPTIONS = { ...BSON_OPTIONS, readPreference: 'primary', readConcern: { level: 'majority' } }
 /** A result's first batch would otherwise end after 101 documents, and the rest would cost another command. */
@@ -29,6 +35,7 @@ const BACKOFF = { retries: 20, minTimeout: 20, maxTimeout: 1000, maxRetryTime: 1
 
 /** https://www.mongodb.com/docs/manual/reference/error-codes/ */
 const NAMESPACE_NOT_FOUND = 26
+const NOT_A_REPLICA_SET = 123
 const DUPLICATE_KEY = 11_000
 
 interface Failure {
@@ -96,6 +103,11 @@ interface DriverDatabase {
   collection(name: string): DriverCollection
 }
 
+interface Topology {
+  readonly isStandalone: boolean
+  readonly checkedAtMs: number
+}
+
 export interface WriteResult {
   readonly isApplied: boolean
   /** An earlier try got no response, or its `wtimeout` passed. It may have been applied, although this one was not. */
@@ -104,6 +116,7 @@ export interface WriteResult {
 
 export class Collection {
   readonly #getDatabase: () => DriverDatabase | undefined
+  #topology: Topology | undefined
 
   /** @throws {InvalidInputError} the argument is neither a connection of Mongoose nor a database of the driver */
   constructor(database: unknown) {
@@ -134,7 +147,9 @@ export class Collection {
   }
 
   async createIndexes(indexes: readonly Index[]): Promise<void> {
-    await this.#retry((collection) => collection.createIndexes(indexes, { ...WRITE_OPTIONS }))
+    await this.#retry(async (collection) =>
+      collection.createIndexes(indexes, await this.#chooseWriteOptions(collection)),
+    )
   }
 
   insert(document: object): Promise<WriteResult> {
@@ -155,10 +170,20 @@ export class Collection {
   #write(run: (collection: DriverCollection, options: object) => Promise<number>): Promise<WriteResult> {
     let tries = 0
     return this.#retry(async (collection) => {
+      const options = await this.#chooseWriteOptions(collection)
+
       tries += 1
-      const count = await run(collection, { ...WRITE_OPTIONS }).catch(recoverFrom(DUPLICATE_KEY, 0))
+      const count = await run(collection, options).catch(recoverFrom(DUPLICATE_KEY, 0))
       return { isApplied: count > 0, isInDoubt: tries > 1 }
     })
+  }
+
+  async #chooseWriteOptions(collection: DriverCollection): Promise<object> {
+    // The age is negative if the clock was set back.
+    if (!this.#topology || Math.abs(Date.now() - this.#topology.checkedAtMs) >= MAX_TOPOLOGY_AGE_MS)
+      this.#topology = await detectTopology(collection)
+
+    return { ...BSON_OPTIONS, writeConcern: this.#topology.isStandalone ? STANDALONE_CONCERN : MAJORITY_CONCERN }
   }
 
   #retry<T>(run: (collection: DriverCollection) => Promise<T>): Promise<T> {
@@ -171,9 +196,30 @@ export class Collection {
       try {
         return await run(database.collection(NAME))
       } catch (error) {
+        // The server may be restarting as a member of a replica set.
+        this.#topology = undefined
         throw translateError(error)
       }
     }, BACKOFF)
+  }
+}
+
+/**
+ * Only a standalone server rejects a snapshot read with `NotAReplicaSet`. Unlike `hello`, that check needs no method of
+ * the driver that a user's wrapper or mock could lack.
+ */
+async function detectTopology(collection: DriverCollection): Promise<Topology> {
+  const checkedAtMs = Date.now()
+  const options = { ...READ_OPTIONS, readConcern: { level: 'snapshot' } }
+
+  try {
+    await collection.aggregate([{ $match: { _id: 'no-such-document' } }], options).toArray()
+    return { isStandalone: false, checkedAtMs }
+  } catch (error) {
+    const { code } = Object(error) as { readonly code?: unknown }
+    // The server has not responded, and either guess could lose a write.
+    if (typeof code !== 'number') throw error
+    return { isStandalone: code === NOT_A_REPLICA_SET, checkedAtMs }
   }
 }
 

@@ -11,8 +11,8 @@ import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
 
 /**
  * Creates a journal in the collection `billonce_journal`, which the first call creates. Any number of processes can
- * share it. Whatever the connection's defaults are, a write counts once a majority has it on disk, and reads go to the
- * primary. In production, use a replica set, even of one member: a standalone server can lose its last writes in a crash.
+ * share it. Whatever the connection's defaults are, a write counts once it is on the disk of a standalone server, or of a
+ * majority of a replica set. Reads go to the primary.
  *
  * A command that fails without a response is retried for about ten seconds, and takes effect once. A call waits as long
  * for Mongoose to connect. The journal never opens or closes the connection.

@@ -10,6 +10,7 @@ import mongoose from 'mongoose'
 import type { mongo } from 'mongoose'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { startServer } from '../../../src/testing/server.ts'
+import { holdFlush } from '../../support/hold-flush.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
 import type { MongoServer } from '../../support/mongodb.ts'
 import { bundleProgram } from '../../support/node-program.ts'
@@ -54,16 +55,16 @@ async function runWorkers(shop: World & { url: string }, workers: readonly (read
   return { baseUrl: api.url, exits: await Promise.all(exits) }
 }
 
-/** Charges all orders, and returns how many requests were sent before the server could flush their entries to disk. */
-async function countSentBeforeFlush(shop: World, admin: mongo.Db): Promise<number> {
+/** Charges all orders, and returns how many requests were sent before these servers could flush their entries to disk. */
+async function countSentBeforeFlush(shop: World, servers: readonly MongoServer[]): Promise<number> {
   await shop.journal.countOpen()
-  await admin.command({ configureFailPoint: 'pauseJournalFlusherBeforeFlush', mode: 'alwaysOn' })
+  const releases = await Promise.all(servers.map(holdFlush))
 
   const charging = chargeAll(shop, ORDERS)
   await Promise.race([charging, sleep(3000)])
   const sent = shop.receiver.ledger.requests.length
 
-  await admin.command({ configureFailPoint: 'pauseJournalFlusherBeforeFlush', mode: 'off' })
+  await Promise.all(releases.map((release) => release()))
   await charging
   return sent
 }
@@ -87,22 +88,16 @@ describe('a standalone server', () => {
     await expectBilledOnce(shop, ['unsent', 'sent'])
   })
 
-  // The next two tests show a limit in docs/journals.md: a kill can lose a standalone server's last writes.
-  test('confirms writes before it has flushed them, in MongoDB 8.3.7', async ({ skip }) => {
-    await using client = await mongoose.mongo.MongoClient.connect(server.url)
-    const { version } = await client.db('admin').command({ buildInfo: 1 })
-    skip(version !== '8.3.7', 'Other versions were not checked.')
-
+  test('sends nothing until the entry is flushed to disk', async () => {
     const shop = await openShop(`${newMongoUrl(server)}?${WEAK}`)
-    expect(await countSentBeforeFlush(shop, client.db('admin'))).toBeGreaterThan(0)
+    expect(await countSentBeforeFlush(shop, [server])).toBe(0)
+    await expectBilledOnce(shop, ORDERS)
   })
 
-  test('has every order again, billed once, when the calls are repeated after a kill', async () => {
+  test('loses nothing when it is killed', async () => {
     const shop = await openShop(`${newMongoUrl(server)}?${WEAK}`)
     await chargeAll(shop, ORDERS.slice(0, 10))
     await Promise.all([chargeAll(shop, ORDERS.slice(10)), server.crash().then(() => server.start())])
-
-    await chargeAll({ ...shop, billing: shop.another() }, ORDERS)
     await expectBilledOnce(shop, ORDERS)
   })
 })
@@ -125,7 +120,7 @@ describe('a replica set of one', () => {
 
   test('sends nothing until the entry is flushed to disk', async () => {
     const shop = await openShop(`${newMongoUrl(server)}?directConnection=true&${WEAK}`)
-    expect(await countSentBeforeFlush(shop, client.db('admin'))).toBe(0)
+    expect(await countSentBeforeFlush(shop, [server])).toBe(0)
     await expectBilledOnce(shop, ORDERS)
   })
 
@@ -188,6 +183,12 @@ describe('a replica set of three', () => {
     expect((await runWorkers(shop, [worker, worker])).exits).toEqual([0, 0])
     await expectBilledOnce(shop, ORDERS)
     expect(shop.receiver.ledger.requests).toHaveLength(ORDERS.length)
+  })
+
+  test('sends nothing until a secondary has flushed the entry to disk', async () => {
+    const shop = await openOnSet('flush')
+    expect(await countSentBeforeFlush(shop, servers.slice(1))).toBe(0)
+    await expectBilledOnce(shop, ORDERS)
   })
 
   test('does not read from a lagging secondary', async () => {

@@ -11,7 +11,7 @@ import { mongoJournal } from 'billonce/stores/mongodb'
 import { sampleEntry } from 'billonce/testing'
 import mongoose from 'mongoose'
 import type { mongo } from 'mongoose'
-import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, onTestFinished, test } from 'vitest'
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { FLAGGED_SAMPLES, insertSamples } from '../../core/journal/flagged-samples.ts'
 import { startMongod } from '../../support/mongodb.ts'
 import type { MongoServer } from '../../support/mongodb.ts'
@@ -135,7 +135,7 @@ describe('writes', () => {
     ['mongoose-5', { useNewUrlParser: true, useUnifiedTopology: true }],
   ])('overrides the write concern and read concern of %s', async (name, options) => {
     const library: typeof mongoose = createRequire(import.meta.url)(name)
-    const url = `mongodb://root:root@127.0.0.1:${server.port}/shop?authSource=admin&w=1&journal=false&readConcernLevel=local`
+    const url = `mongodb://root:root@127.0.0.1:${server.port}/shop?authSource=admin&w=majority&journal=false&readConcernLevel=local`
     const connection = library.createConnection(url, { ...options, monitorCommands: true })
     onTestFinished(() => connection.close())
     journal = mongoJournal(connection)
@@ -147,7 +147,7 @@ describe('writes', () => {
       commandName,
       command['writeConcern'] ?? command['readConcern'],
     ])
-    const durable = { w: 'majority', j: true, wtimeout: 5000 }
+    const durable = { w: 1, j: true, wtimeout: 5000 }
     expect(Object.fromEntries(concerns)).toEqual({
       aggregate: { level: 'majority' },
       insert: durable,
@@ -173,6 +173,94 @@ describe('writes', () => {
     const body = '€'.repeat(1.5 * 2 ** 20)
     await store(sampleEntry({ body }))
     await expect(store(sampleEntry({ body, revision: 2 }))).rejects.toThrow('too large')
+  })
+})
+
+describe('the check for a standalone server', () => {
+  const STANDALONE = { w: 1, j: true, wtimeout: 5000 }
+  const MAJORITY = { ...STANDALONE, w: 'majority' }
+
+  /** The checks, and the write concern of each write, in the order in which they were sent. */
+  const listSent = (): unknown[] =>
+    commands.flatMap(({ command }) =>
+      command['readConcern']?.level === 'snapshot' ? 'check' : (command['writeConcern'] ?? []),
+    )
+
+  // Opening an existing journal writes nothing, so this one has not checked yet.
+  beforeEach(async () => {
+    journal = mongoJournal(database)
+    await journal.getByKey('open')
+  })
+
+  test('runs before the first write, and not for reads', async () => {
+    expect(listSent()).toEqual([])
+
+    await store(first, second)
+    expect(listSent()).toEqual(['check', STANDALONE, STANDALONE])
+  })
+
+  test.each<mongo.MongoClientOptions>([{ promoteValues: false }, { serverApi: { version: '1', strict: true } }])(
+    'covers the indexes and the header of a new journal, with %j',
+    async (options) => {
+      await using other = await MongoClient.connect(server.url, { ...ROOT, ...options, monitorCommands: true })
+      other.on('commandStarted', (event) => commands.push(event))
+
+      await mongoJournal(other.db(crypto.randomUUID())).getByKey('open')
+      expect(listSent()).toEqual(['check', STANDALONE, STANDALONE])
+    },
+  )
+
+  test.each([13, 72, 115, 246])('keeps the majority after error %i', async (errorCode) => {
+    await fail(['aggregate'], { errorCode })
+    await journal.insert(first, [])
+    expect(listSent()).toEqual(['check', MAJORITY])
+  })
+
+  test('keeps the majority behind a wrapper that drops the options of reads', async () => {
+    const wrapper = {
+      databaseName: 'shop',
+      collection: () => ({
+        aggregate: (pipeline: mongo.Document[]) => collection.aggregate(pipeline),
+        listIndexes: collection.listIndexes.bind(collection),
+        insertOne: collection.insertOne.bind(collection),
+      }),
+    }
+
+    await mongoJournal(wrapper).insert(first, [])
+    expect(listSent()).toEqual([MAJORITY])
+  })
+
+  test('is retried if the server does not respond', async () => {
+    await fail(['aggregate'], { closeConnection: true })
+    await journal.insert(first, [])
+    expect(listSent()).toEqual(['check', 'check', STANDALONE])
+  })
+
+  test("does not take another caller's equal replacement for its own after a failed check", async () => {
+    await mongoJournal(database).insert(bump(first), [])
+    await fail(['aggregate'], { closeConnection: true })
+    expect(await journal.replace(bump(first))).toBe(false)
+  })
+
+  test('runs again before a write is retried', async () => {
+    await fail(['insert'], { errorCode: 6 })
+    await journal.insert(first, [])
+    expect(listSent()).toEqual(['check', STANDALONE, 'check', STANDALONE])
+  })
+
+  test.each([
+    [59_999, [STANDALONE]],
+    [60_000, ['check', MAJORITY]],
+    [-60_000, ['check', MAJORITY]],
+  ])('keeps its result for a minute: the clock moves by %i ms', async (elapsedMs, sent) => {
+    vi.useFakeTimers({ toFake: ['Date'] })
+    onTestFinished(() => void vi.useRealTimers())
+    await journal.insert(first, [])
+
+    vi.setSystemTime(Date.now() + elapsedMs)
+    await fail(['aggregate'], { errorCode: 246 })
+    await journal.replace(bump(first))
+    expect(listSent()).toEqual(['check', STANDALONE, ...sent])
   })
 })
 
