@@ -12,6 +12,7 @@ import { sampleEntry, storeSuite } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { afterAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
+import { createFakeCapacitor, createFakeExpo } from './phone-sqlite.ts'
 import { createSqlPlace } from './sql-support.ts'
 import { testAtomicRemoval, testListingOrder } from './own-cases.ts'
 
@@ -45,21 +46,8 @@ function loseEachResponseOnce(driver: SqlDriver): SqlDriver {
 
 const drivers: Record<string, () => SqlDriver> = {
   'a libSQL file': () => libsqlDriver(createClient({ url: `file:${join(folder, 'suite.db')}`, intMode: 'bigint' })),
-  // These two fakes have the drivers' documented shapes. They check the adapters, and prove nothing about a phone.
-  'a fake of expo-sqlite'() {
-    const node = createNodeDriver()
-    return expoDriver({
-      getAllAsync: async (sql, values) => [...(await node.all(sql, values))],
-      runAsync: async (sql, values) => ({ changes: await node.run(sql, values) }),
-    })
-  },
-  'a fake of Capacitor SQLite'() {
-    const node = createNodeDriver()
-    return capacitorDriver({
-      query: async (sql, values) => ({ values: [...(await node.all(sql, values))] }),
-      run: async (sql, values) => ({ changes: { changes: await node.run(sql, values) } }),
-    })
-  },
+  'a fake of expo-sqlite': () => expoDriver(createFakeExpo(new DatabaseSync(':memory:'))),
+  'a fake of Capacitor SQLite': () => capacitorDriver(createFakeCapacitor(new DatabaseSync(':memory:'))),
 }
 describe.each(Object.entries(drivers))('on %s', (_, createDriver) => {
   const driver = createDriver()

@@ -9,6 +9,10 @@ export type SqlValue = string | number | null
 /**
  * An SQLite database, version 3.38 or newer. Each call runs one statement in a transaction of its own, and sees every
  * write that has resolved in any process. A read replica that lags does not qualify.
+ *
+ * On a local file, run `PRAGMA synchronous = EXTRA` on every connection that writes, outside a transaction, and again
+ * after reopening it. With SQLite's defaults, a power failure can undo the last commit, and with it the entry of a
+ * request that was already sent. `sqlJournal` does not set this for your own driver.
  */
 export interface SqlDriver {
   /** Runs a `SELECT`, and returns its rows as objects keyed by column name. */

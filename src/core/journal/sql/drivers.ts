@@ -2,6 +2,7 @@
 import { mustBe, throwInvalid } from '../../errors.ts'
 import type { SqlDriver, SqlValue } from './database.ts'
 import { createLibsqlFileDriver } from './libsql-file.ts'
+import { trySetSynchronous } from './synchronous.ts'
 
 /**
  * Adapts a Cloudflare D1 binding, such as `env.DB`.
@@ -57,6 +58,9 @@ export function durableObjectDriver(storage: {
  * On a `file:`, it raises the `busy_timeout` of the client's connections, because libSQL loses writes after
  * `SQLITE_BUSY`. If that error occurs anyway, it calls `reconnect()`, which fails the client's open transactions.
  *
+ * It also sets `PRAGMA synchronous = EXTRA` before each write to a file. Give the journal its own client, or use WAL
+ * mode: in a shared client's pool, the write can get another connection, and a power failure can then undo it.
+ *
  * @throws {InvalidInputError} it is not a client
  */
 export function libsqlDriver(client: {
@@ -76,6 +80,8 @@ export function libsqlDriver(client: {
  * Adapts a database of `expo-sqlite`. Give the journal its own file: `withTransactionAsync` captures every statement on
  * its connection, so your rollback would undo journal writes. This adapter has never run on a device.
  *
+ * It sets `PRAGMA synchronous = EXTRA` on the connection before each write.
+ *
  * @throws {InvalidInputError} it is not an open database
  */
 export function expoDriver(database: {
@@ -83,20 +89,30 @@ export function expoDriver(database: {
   runAsync(sql: string, values: SqlValue[]): Promise<{ changes: number }>
 }): SqlDriver {
   mustBe(typeof database?.runAsync === 'function', 'database', 'an open database of expo-sqlite')
+
+  // Versions of expo-sqlite that have `libSQLOptions` can send their statements to Turso instead of a file.
+  const { options } = database as { options?: { libSQLOptions?: { remoteOnly?: boolean } } }
+  const isRemote = options?.libSQLOptions?.remoteOnly === true
+
   return serialize(database, {
     all: (sql, values) => database.getAllAsync(sql, values),
-    // expo-sqlite runs statements on several threads, and `changes` is the count of the connection's latest write,
-    // which may be another one (https://sqlite.org/c3ref/changes.html). The rows of RETURNING belong to our statement.
-    run: async (sql, values) =>
-      /^\s*(INSERT|UPDATE|DELETE)\b/i.test(sql)
+    async run(sql, values) {
+      if (!isRemote) await trySetSynchronous((pragma) => database.runAsync(pragma, []))
+
+      // expo-sqlite runs statements on several threads, and `changes` is the count of the connection's latest write,
+      // which may be another one (https://sqlite.org/c3ref/changes.html). The rows of RETURNING are our statement's.
+      return /^\s*(INSERT|UPDATE|DELETE)\b/i.test(sql)
         ? (await database.getAllAsync(`${sql.replace(/;\s*$/, '')} RETURNING 1`, values)).length
-        : (await database.runAsync(sql, values)).changes,
+        : (await database.runAsync(sql, values)).changes
+    },
   })
 }
 
 /**
  * Adapts an open connection of `@capacitor-community/sqlite`, on iOS and Android. Give the journal its own file, so
  * that its writes are never part of your transactions. This adapter has never run on a device.
+ *
+ * It sets `PRAGMA synchronous = EXTRA` on the connection before each write.
  *
  * @throws {InvalidInputError} on the web, where the plugin keeps writes in memory until `saveToStore()`
  */
@@ -112,7 +128,12 @@ export function capacitorDriver(connection: {
     // Pass a missing result on as `undefined`, so that the journal throws instead of assuming "no rows" or "no
     // changes".
     all: async (sql, values) => (await connection.query(sql, values)).values as unknown[],
-    run: async (sql, values) => (await connection.run(sql, values)).changes?.changes as number,
+    async run(sql, values) {
+      // The plugin wraps `run` in a transaction, where SQLite rejects the pragma. It does not wrap `query`.
+      await trySetSynchronous((pragma) => connection.query(pragma, []))
+
+      return (await connection.run(sql, values)).changes?.changes as number
+    },
   })
 }
 

@@ -7,6 +7,7 @@
  */
 import { JournalUnavailableError } from '../../errors.ts'
 import type { SqlDriver, SqlValue } from './database.ts'
+import { isBusy, trySetSynchronous } from './synchronous.ts'
 
 interface Statement {
   sql: string
@@ -62,7 +63,9 @@ export function createLibsqlFileDriver(client: LibsqlClient): SqlDriver {
 }
 
 async function executeAndCommit(client: LibsqlClient, statement: Statement, access: 'read' | 'write'): Promise<Result> {
-  if (!client.batch || !client.executeMultiple) return await executeWithoutBatch(client, statement)
+  if (!client.batch || !client.executeMultiple) return await executeWithoutBatch(client, statement, access)
+
+  const executeMultiple = client.executeMultiple.bind(client)
   const ownTimeoutMs = ownTimeoutsMs.get(client) ?? (await readBusyTimeoutMs(client))
   ownTimeoutsMs.set(client, ownTimeoutMs)
   const setTimeoutTo = (ms: number): string => `PRAGMA busy_timeout = ${Math.max(ms, ownTimeoutMs)}`
@@ -71,7 +74,15 @@ async function executeAndCommit(client: LibsqlClient, statement: Statement, acce
     // Wait for the lock in `executeMultiple`, which does reset its statements. The empty transaction detects a stuck
     // connection before it takes a lock, which it would keep until garbage collection.
     const lock = access === 'write' ? 'BEGIN EXCLUSIVE; ROLLBACK' : 'PRAGMA schema_version'
-    await client.executeMultiple(`BEGIN; COMMIT; ${setTimeoutTo(LOCK_WAIT_MS)}; ${lock}`)
+    const waitForLock = (...pragmas: string[]): Promise<void> =>
+      executeMultiple(['BEGIN; COMMIT', setTimeoutTo(LOCK_WAIT_MS), ...pragmas, lock].join('; '))
+
+    // `synchronous` cannot be set in the batch, which is a transaction. The pool gives the batch the same connection,
+    // unless the application borrows it in between. `transaction()` would pin one, but while it holds a client's only
+    // connection, the application's queries fail.
+    const hasWaited = access === 'write' && (await trySetSynchronous(waitForLock))
+    if (!hasWaited) await waitForLock()
+
     mayBeStuck = true
     const [, result] = await client.batch([{ sql: setTimeoutTo(STATEMENT_WAIT_MS), args: [] }, statement], 'deferred')
     if (!result) throw new Error('batch() returned no result.')
@@ -90,9 +101,16 @@ async function executeAndCommit(client: LibsqlClient, statement: Statement, acce
 const stuckClients = new WeakSet<LibsqlClient>()
 
 /** A wrapper that has only `execute` cannot commit explicitly, so it is trusted only until its first `SQLITE_BUSY`. */
-async function executeWithoutBatch(client: LibsqlClient, statement: Statement): Promise<Result> {
+async function executeWithoutBatch(
+  client: LibsqlClient,
+  statement: Statement,
+  access: 'read' | 'write',
+): Promise<Result> {
   try {
-    if (!stuckClients.has(client)) return await client.execute(statement)
+    if (!stuckClients.has(client)) {
+      if (access === 'write') await trySetSynchronous((sql) => client.execute({ sql, args: [] }))
+      return await client.execute(statement)
+    }
   } catch (error) {
     if (!isBusy(error)) throw error
     stuckClients.add(client)
@@ -106,8 +124,4 @@ async function executeWithoutBatch(client: LibsqlClient, statement: Statement): 
 async function readBusyTimeoutMs(client: LibsqlClient): Promise<number> {
   const { rows } = await client.execute({ sql: 'PRAGMA busy_timeout', args: [] })
   return Number((rows[0] as { timeout?: unknown } | undefined)?.timeout ?? 0)
-}
-
-function isBusy(error: unknown): boolean {
-  return /SQLITE_BUSY|database is locked/.test(String(error))
 }
