@@ -264,7 +264,7 @@ describe('statusPath', () => {
 
   test.each([
     ['no id', { read: () => ({ status: 'processing' }) as const }],
-    ['no statusPath or lookUp', noStatusPath],
+    ['no lookUp', noStatusPath],
   ])('sends nothing, and warns once: %s', async (warning, write) => {
     const { billing, call, provider, warned } = setUp({ dialect: cardDialect({ name: 'warned' }, write) })
     await settled(Promise.all([call('slow'), call('slow', 'order-2')]))
