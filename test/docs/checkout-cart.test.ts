@@ -244,6 +244,17 @@ test('opens no session if the old one was paid unseen after the change', async (
   expectSold(shop, TEA)
 })
 
+test('a concurrent save of a cart from before the recipe keeps its tried orders', async () => {
+  const shop = await openSessionShop()
+  const stale = await shop.loadCart()
+  shop.pay(await startPaying(shop, TEA))
+
+  await trackQuery(stale.save())
+
+  await buy(shop, await shop.checkout(COFFEE))
+  expectSold(shop, TEA)
+})
+
 test('checkout gives up if clicks keep arriving', async () => {
   const shop = await openSessionShop()
   onQueryStep = () => trackQuery(shop.block.Cart.collection.updateMany({}, { $inc: { clicks: 1 } }))
@@ -290,7 +301,7 @@ test('writes durably, and outside a surrounding transaction', async () => {
   })
   await expect(trackQuery(transaction)).rejects.toThrow('Roll back.')
 
-  expect(concerns).toEqual(Array.from({ length: 4 }, () => ({ w: 'majority', j: true, wtimeout: 5000 })))
+  expect(concerns).toEqual(Array.from({ length: 4 }, () => ({ j: true, wtimeout: 5000 })))
   expect((await shop.checkout(COFFEE)).terms).toEqual(TEA)
   expectSold(shop, TEA)
 })
@@ -475,7 +486,8 @@ async function runRecipe(server: { routes: object } | { payments: object }) {
 
   const checkout = (terms: Terms): Promise<Order> => block.checkout(cartId, terms)
   const payInCash = (): Promise<Order> => block.payInCash(cartId, TEA)
-  return { block, parcels, reviews, startCart, checkout, payInCash }
+  const loadCart = () => block.Cart.findById(cartId)
+  return { block, parcels, reviews, startCart, loadCart, checkout, payInCash }
 }
 
 async function openSessionShop(provider: FakeMollie | FakeRazorpay = new FakeMollie()) {

@@ -110,8 +110,11 @@ for (const version of ['mongoose', 'mongoose-5']) {
       await click()
       await db.command({ profile: 2 })
       await pay('order_1')
-      const { command } = await db.collection('system.profile').findOne({ 'command.findAndModify': 'orders' })
-      expect(command.writeConcern).toEqual({ w: 'majority', j: true, wtimeout: 5000 })
+      const { command, writeConcern } = await db
+        .collection('system.profile')
+        .findOne({ 'command.findAndModify': 'orders' })
+      expect(command.writeConcern).toEqual({ j: true, wtimeout: 5000 })
+      expect(writeConcern).toMatchObject({ w: 'majority', j: true }) // with the set's default
     })
 
     test("lets the shop's own transactions write orders", async () => {

@@ -71,7 +71,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
 
       await expect.poll(() => shop.shipOrder.mock.calls).toEqual([[ORDER]])
       const { command } = await db.collection('system.profile').findOne({ 'command.findAndModify': 'orders' })
-      expect(command.writeConcern).toEqual({ w: 'majority', j: true, wtimeout: 5000 })
+      expect(command.writeConcern).toEqual({ j: true, wtimeout: 5000 })
     })
 
     test('sends nothing for a stranger, a wrong ID, or an old, cash or canceled order', async () => {
