@@ -2,7 +2,7 @@
 import { assertKnownOptions, readInteger } from '../../core/model/option-readers.ts'
 import { InvalidInputError, mustBe, throwInvalid } from '../../core/errors.ts'
 import { findMissingValue, parseObjectId, readName } from '../../core/model/identifiers.ts'
-import { readTimeMs } from '../../core/model/timestamp.ts'
+import { isDate, readTimeMs } from '../../core/model/timestamp.ts'
 import { roundNearWhole } from '../../core/model/money.ts'
 import { NOTHING_CHANGED } from './rules.ts'
 
@@ -49,7 +49,7 @@ export function readExpiryMs(value: unknown): number | null {
   // Many schemas store "never" as the last day of the year 9999.
   if (value === undefined || value === null || (typeof value === 'string' && value.startsWith('9999-12-31')))
     return null
-  const atMs = value instanceof Date ? value.getTime() : readTimeMs(value, 'expiresAt', -Infinity)
+  const atMs = isDate(value) ? value.getTime() : readTimeMs(value, 'expiresAt', -Infinity)
   mustBe(!Number.isNaN(atMs), 'expiresAt', 'a valid Date')
   // Such a grant would arrive expired, and use up its operation ID.
   if (atMs >= 1e9 && atMs <= 1e10)

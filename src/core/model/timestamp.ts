@@ -39,7 +39,15 @@ export function readTimeMs(value: unknown, field: string, nowMs?: number): numbe
   if (!JSON.stringify(new Date(day)).includes(day)) throwInvalid(field, 'is a day that does not exist')
   // The only format that all engines must parse: https://tc39.es/ecma262/#sec-date-time-string-format
   const iso = `${day}T${time}:${seconds}.${`${decimals}000`.slice(0, 3)}${zone === 'Z' ? zone : `${zone}:${zoneMinutes}`}`
-  const atMs = value instanceof Date ? value.getTime() : text ? Date.parse(iso) : Number.NaN
+  const atMs = isDate(value) ? value.getTime() : text ? Date.parse(iso) : Number.NaN
   mustBe(!Number.isNaN(atMs), field, 'a valid Date or RFC 3339 string, such as 2026-11-30T18:00:00Z')
   return readAtMs(atMs, field, nowMs)
+}
+
+/**
+ * Also matches a `Date` of another realm, which fails `instanceof`. Under Jest, that is every `Date` that Node itself
+ * creates, as in `structuredClone`: https://github.com/jestjs/jest/issues/2549
+ */
+export function isDate(value: unknown): value is Date {
+  return value instanceof Date || Object.prototype.toString.call(value) === '[object Date]'
 }

@@ -2,6 +2,7 @@
 import { assertKnownOptions, readMs } from '../../../core/model/option-readers.ts'
 import { mustBe } from '../../../core/errors.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
+import { isDate } from '../../../core/model/timestamp.ts'
 import type { Callbacks } from '../callbacks/due.ts'
 import { parseCreatedAt } from '../order/input.ts'
 import { OrderChecker } from '../order/resume.ts'
@@ -105,7 +106,7 @@ export class Background {
     const { hasCheckout, isBuilding } = this.#settings
     if (isBuilding) return
     const nowMs = this.#context.journal.clock.nowMs()
-    const sinceMs = since instanceof Date ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
+    const sinceMs = isDate(since) ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
     // The minute allows for the clock of another machine.
     const rule = 'a time in the past, such as that of the backup: a Date, or a timestamp with a time zone'
     mustBe(sinceMs <= nowMs + MINUTE_MS, 'since', rule)

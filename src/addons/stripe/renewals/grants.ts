@@ -9,6 +9,7 @@ import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalStore } from '../../../core/journal/store.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
 import { DAY_MS } from '../../../core/model/time.ts'
+import { isDate } from '../../../core/model/timestamp.ts'
 import { parseObjectId } from '../../../core/model/identifiers.ts'
 import { getLedgerInternals } from '../../credits/internals.ts'
 import type { LedgerInternals, TransactionLedger } from '../../credits/internals.ts'
@@ -72,7 +73,7 @@ export function readGrantSettings(options: GrantsOptions<unknown>, isBuilding: b
   const ledger = getLedgerInternals(options.credits)
   mustBe(ledger !== undefined, 'grants.credits', 'a ledger from createCredits')
   mustBe(typeof options.getAccount === 'function', 'grants.getAccount', 'a function')
-  mustBe(since instanceof Date && !Number.isNaN(since.getTime()), 'grants.since', 'a valid Date')
+  mustBe(isDate(since) && !Number.isNaN(since.getTime()), 'grants.since', 'a valid Date')
   assertObject(prices, 'grants.prices')
   mustBe(!(Symbol.iterator in prices), 'grants.prices', 'a plain object, such as { price_123: 500 }')
   for (const [id, credits] of isBuilding ? [] : Object.entries(prices)) {
