@@ -86,8 +86,9 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
   const id = readName(parseObjectId(options.id) ?? name, 'id')
   mustBe(id.length <= 200, 'id', 'no longer than 200 characters')
   const flushEveryMs = readMs(options.flushEveryMs, 'flushEveryMs', 10_000, 1)
+  const hasMetadata = options.metadata !== undefined && options.metadata !== null
   // Copied, so that the caller can mutate the object without changing a batch.
-  const metadata = options.metadata === undefined ? undefined : readJsonObject(options.metadata, 'metadata')
+  const metadata = hasMetadata ? readJsonObject(options.metadata, 'metadata') : undefined
   const params = { meter: name, customer: parseObjectId(customer), metadata, quantity: 0 }
   // Throw for invalid parameters now instead of on the first `add()`.
   readCall(parts, usageWrite, params, { operationId: 'meter' })

@@ -23,7 +23,7 @@ export interface ChargeParams {
   customer?: string | undefined
   /** A payment method token from the billing API, never a card number. */
   paymentMethod?: string | undefined
-  /** A note that is sent with the charge, such as `Order 991`. */
+  /** A note that is sent with the charge, such as `Order 991`. An empty one is left out. */
   description?: string | undefined
   /** Your own JSON data, sent unchanged. */
   metadata?: object | undefined
@@ -58,6 +58,7 @@ export function defineChargeWrite(options: {
     volatile: ['paymentMethod', 'description', 'metadata'],
     echoes: ['amount', 'currency', 'customer'],
     sendBeforeMs: CHARGE_SEND_BEFORE_MS,
+    isLeftOut,
     readParams: (params) =>
       readEach(params, {
         amount: (value, field) => (roundNearWhole(value) === 0 && options.mayBeFree ? 0 : readAmount(value, field)),
@@ -79,7 +80,7 @@ export function readChargeReceipt(reply: JsonObject): ChargeReceipt | undefined 
 export interface UsageParams {
   /** The name of the meter, such as `exports`. The same `operationId` with another meter is another operation. */
   meter: string
-  /** An integer from 0 to 2^53 - 1, or a decimal string such as `'0.25'`. */
+  /** An integer from 0 to 2^53 - 1, or a decimal string such as `'0.25'`, with at most 18 decimals before any trailing zeros. */
   quantity: number | string
   /**
    * The billing API's ID of the customer who is billed. Stripe and the usage providers require it. It is not part of
@@ -111,6 +112,7 @@ export const usageWrite: WriteDefinition<UsageParams, UsageReceipt, UsageVolatil
   volatile: ['metadata'],
   echoes: ['meter', 'quantity', 'customer'],
   eventTime: 'occurredAt',
+  isLeftOut,
   readParams: (params: UsageParams) =>
     readEach(params, {
       meter: readName,
@@ -134,7 +136,7 @@ export interface CreditsParams {
    * each account's jobs their own `operationId`.
    */
   account?: string | undefined
-  /** A note that is sent with the request, such as what the credits are spent on. */
+  /** A note that is sent with the request, such as what the credits are spent on. An empty one is left out. */
   description?: string | undefined
   /** Your own JSON data, sent unchanged. */
   metadata?: object | undefined
@@ -155,6 +157,7 @@ export const creditsWrite: WriteDefinition<CreditsParams, CreditsReceipt, Credit
     method: 'POST',
     volatile: ['description', 'metadata'],
     echoes: ['amount', 'account'],
+    isLeftOut,
     readParams: (params: CreditsParams) =>
       readEach(params, {
         amount: (value, field) => readAmount(value, field, 'credits'),
@@ -180,9 +183,22 @@ function readEach<P extends object>(
         `is not a parameter of this write, which takes ${Object.keys(readers).join(', ')}; your own data goes into metadata, or into a write made with jsonWrite`,
       )
   }
+
   const read: Record<string, unknown> = {}
-  for (const name of Object.keys(readers) as (keyof P & string)[]) read[name] = readers[name](params[name], name)
+  for (const name of Object.keys(readers) as (keyof P & string)[]) {
+    const value = params[name]
+    if (!isLeftOut(name, value)) read[name] = readers[name](value, name)
+  }
   return read
+}
+
+/**
+ * An empty database column for a note must not block a write. An empty `customer`, `account` or `paymentMethod` still
+ * throws, because without it the server might bill a default one.
+ */
+function isLeftOut(name: string, value: unknown): boolean {
+  if (name === 'description') return value === null || value === ''
+  return name === 'metadata' && value === null
 }
 
 function readOptionalString(value: unknown, field: string): string | undefined {

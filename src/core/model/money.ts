@@ -43,12 +43,19 @@ export function parseAmount(amount: number): number {
 
 /**
  * Validates a quantity: an integer from 0 to 2^53 - 1, or a decimal string such as `'0.25'` with at most 30 digits
- * before the point and 18 after it. A string is passed on unchanged.
+ * before the point and 18 after it. A string is passed on unchanged, except that zeros after the 18th decimal are
+ * dropped: PostgreSQL returns `1800 / 3600.0` with 20 decimals.
  */
 export function readQuantity(value: unknown, field: string): number | string {
   if (typeof value === 'number' && Number.isSafeInteger(value) && value >= 0 && !Object.is(value, -0)) return value
-  if (typeof value === 'string' && /^(0|[1-9]\d{0,29})(\.\d{1,18})?$/.test(value)) return value
-  return throwInvalid(field, "must be a whole number from 0 to 2^53 - 1, or a decimal string such as '0.25'")
+
+  const decimal = typeof value === 'string' ? value.replace(/(\.\d{18})0+$/, '$1') : ''
+  if (/^(0|[1-9]\d{0,29})(\.\d{1,18})?$/.test(decimal)) return decimal
+
+  return throwInvalid(
+    field,
+    "must be a whole number from 0 to 2^53 - 1, or a decimal string such as '0.25' with at most 30 digits before the point and 18 after it",
+  )
 }
 
 /**

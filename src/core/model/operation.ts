@@ -48,6 +48,11 @@ export interface WriteDefinition<P extends object = object, R extends Receipt = 
    */
   readonly readParams: (params: P) => object
   /**
+   * @internal Whether `readParams` treats this value as `undefined`, so that the fingerprint has to omit it too. Only
+   * the built-in writes set it, because stored fingerprints of custom writes include their empty values.
+   */
+  readonly isLeftOut?: (name: string, value: unknown) => boolean
+  /**
    * Parameters that a call may list in `volatileFields`, so that they may differ when the call is repeated.
    * @default []
    */
@@ -180,7 +185,9 @@ export function readOperation<P extends object>(
   const asked = Object.create(null) as Record<string, JsonValue>
   // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.
   for (const name in fields) if (record[name] !== undefined) asked[name] = fields[name] ?? null
-  for (const [name, value] of Object.entries(record)) if (value !== undefined) asked[name] ??= readJson(value, name)
+  for (const [name, value] of Object.entries(record)) {
+    if (value !== undefined && !definition.isLeftOut?.(name, value)) asked[name] ??= readJson(value, name)
+  }
 
   const { kind, subject, eventTime } = definition
   const occurredAt = eventTime === undefined ? undefined : fields[eventTime]

@@ -117,13 +117,14 @@ describe('request bodies', () => {
 
 describe('parameter validation', () => {
   const texts = ['', 7, null, true, {}, ['cus_1'], new Date(0)]
-  const objects = ['text', 7, null, true, [1], new Map(), new Date(0)]
+  const notes = [0, 7, false, true, {}, ['note'], new Date(0)]
+  const objects = ['', 'text', 7, true, [1], new Map(), new Date(0)]
   test.each<[string, AnyWriteDefinition, object, string, readonly unknown[]]>([
     ['a charge', charge, fullCharge, 'amount', [0, -1, 1.5, '5000', null, undefined, 2 ** 53, 5000n]],
     ['a charge', charge, fullCharge, 'currency', ['', 'zzz', 'Usd', 840, null, undefined]],
     ['a charge', charge, fullCharge, 'customer', texts],
     ['a charge', charge, fullCharge, 'paymentMethod', texts],
-    ['a charge', charge, fullCharge, 'description', texts],
+    ['a charge', charge, fullCharge, 'description', notes],
     ['a charge', charge, fullCharge, 'metadata', objects],
     ['usage', usageWrite, fullUsage, 'meter', ['', 7, null, undefined, 'a\nb', 'x'.repeat(256), 'a\ud83d']],
     ['usage', usageWrite, fullUsage, 'quantity', [0.5, '1e3', null, undefined, 1n, '']],
@@ -132,7 +133,7 @@ describe('parameter validation', () => {
     ['usage', usageWrite, fullUsage, 'metadata', objects],
     ['credits', creditsWrite, fullCredits, 'amount', [0, -1, 1.5, '12', null, undefined]],
     ['credits', creditsWrite, fullCredits, 'account', texts],
-    ['credits', creditsWrite, fullCredits, 'description', texts],
+    ['credits', creditsWrite, fullCredits, 'description', notes],
     ['credits', creditsWrite, fullCredits, 'metadata', objects],
   ])('rejects invalid values for %s (%#)', (_, definition, params, field, values) => {
     for (const value of values)
