@@ -1,4 +1,5 @@
 /** `grants` on PostgreSQL. In January, `basic` is worth 100 credits a day, `pro` 200 and `yearly` 100. */
+import { runInNewContext } from 'node:vm'
 import { memoryJournal } from 'billonce'
 import { createCredits } from 'billonce/credits'
 import { drizzleAdapter, postgresJournal } from 'billonce/postgres'
@@ -526,7 +527,9 @@ describe('a shop that has granted by itself', { tags: 'full' }, () => {
     ['gets a pack whose onPaid was still due', START_MS, 500],
     ['does not get an old pack again after its journal was lost', START_MS + DAY_MS, 0],
   ])('%s', async (_, journalSinceMs, expected) => {
-    const { buy, open, journal, grants, getBalance } = setUp({ grants: { since: new Date(START_MS + DAY_MS) } })
+    // A Date of another realm, as under Jest, must work too.
+    const since: Date = runInNewContext(`new Date(${START_MS + DAY_MS})`)
+    const { buy, open, journal, grants, getBalance } = setUp({ grants: { since } })
     const via = open({ onPaid: () => Promise.reject(new Error('The callback failed.')) })
     await buy('pack:ada:1', { via })
     await via.resume()
