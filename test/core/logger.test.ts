@@ -95,10 +95,35 @@ test.each([
   ['an object, without its other fields', { message: 'no row', code: 'P1', token: 'x' }, 'Error: no row\nCode: P1'],
   ["Safari's stack", { name: 'TypeError', message: 'no row', stack: 'ship@a.js' }, 'TypeError: no row\nship@a.js'],
   ['a cause', { message: 'no row', cause: { message: 'reset' } }, 'Error: no row\nCaused by: Error: reset'],
+  [
+    "an SDK's rejection, without its other fields",
+    { statusCode: 400, headers: { cookie: 'x' }, error: { code: 'E1', description: 'no stock', metadata: 'x' } },
+    'Error: no stock\nStatus: 400\nCode: E1',
+  ],
+  [
+    'a Response, without its body and headers',
+    new Response('x', { status: 503, headers: { token: 'x' } }),
+    'Error: \nStatus: 503',
+  ],
+  ['nested fields of other types', { status: 'x', error: { code: ['x'], description: ['x'] } }, 'Error: '],
+  [
+    'a message, without the response',
+    { message: 'no row', error: { description: 'x' }, errors: ['x'] },
+    'Error: no row',
+  ],
 ])('formats %s', (_, error, text) => {
   const logger = recordLogs()
   writeLog('error', 'billonce:', error)
   expect(logger.error.mock.calls).toEqual([[`billonce: ${text}`]])
+})
+
+test('logs the cause and the first five errors of an AggregateError', () => {
+  const logger = recordLogs()
+  const errors = [{ message: 'reset', token: 'x' }, 2, 3, 4, 5, 6]
+  writeLog('error', new AggregateError(errors, 'all failed', { cause: 'offline' }))
+
+  const [, ...causes] = String(logger.error.mock.lastCall).split('\nCaused by: ')
+  expect(causes).toEqual(['offline', 'Error: reset', '2', '3', '4', '5'])
 })
 
 test('logs an error that is its own cause', () => {

@@ -10,7 +10,7 @@ type Level = 'warn' | 'error'
 const WRITE_LOG: unique symbol = /* @__PURE__ */ Symbol.for('billonce.logger')
 const globals = globalThis as { [WRITE_LOG]?: ((level: Level, parts: unknown[]) => unknown) | undefined }
 
-/** An error can be its own cause, so the chain needs an end. */
+/** An error can be its own cause, so the chain needs an end. It also limits the errors of an `AggregateError`. */
 const MAX_CAUSES = 5
 
 /**
@@ -63,16 +63,48 @@ export function writeLog(level: Level, ...parts: unknown[]): void {
   else console[level](...parts)
 }
 
+/** The fields of a thrown object that may be logged. */
+interface Thrown extends Partial<Error> {
+  readonly code?: unknown
+  readonly status?: unknown
+  readonly statusCode?: unknown
+  readonly error?: { readonly code?: unknown; readonly description?: unknown } | null
+  readonly errors?: unknown
+}
+
 /** Leaves out an error's other fields, where HTTP and database clients put credentials and rows. */
 function formatPart(part: unknown, causesLeft = MAX_CAUSES): string {
   if (typeof part !== 'object' || part === null) return String(part)
 
   // Not `instanceof Error`: a handler may throw a plain object with a message, or an error of another realm.
-  const { name = 'Error', message = '', stack, code, cause } = part as Partial<Error> & { code?: unknown }
+  const thrown: Thrown = part
+  const { name = 'Error', stack } = thrown
+  const { message, code, status } = readReason(thrown)
   // In Firefox and Safari, the stack does not include the message.
   const lines = stack?.includes(message) ? [stack] : [`${name}: ${message}`, stack]
 
+  if (typeof status === 'number') lines.push(`Status: ${status}`)
   if (typeof code === 'string' || typeof code === 'number') lines.push(`Code: ${code}`)
-  if (cause !== undefined && causesLeft > 0) lines.push(`Caused by: ${formatPart(cause, causesLeft - 1)}`)
+
+  const causes = causesLeft > 0 ? listCauses(thrown) : []
+  for (const cause of causes) lines.push(`Caused by: ${formatPart(cause, causesLeft - 1)}`)
   return lines.filter(Boolean).join('\n')
+}
+
+/** A thrown `Response` has no message, and neither has an SDK's `{ statusCode, error: { code, description } }`. */
+function readReason(thrown: Thrown): { message: string; code: unknown; status?: unknown } {
+  const { message, code, error } = thrown
+  if (message) return { message, code }
+
+  return {
+    message: typeof error?.description === 'string' ? error.description : '',
+    code: code ?? error?.code,
+    status: thrown.statusCode ?? thrown.status,
+  }
+}
+
+function listCauses({ name, cause, errors }: Thrown): unknown[] {
+  // In other errors, such as those of validators, `errors` can hold the rejected values.
+  const aggregated: unknown[] = name === 'AggregateError' && Array.isArray(errors) ? errors.slice(0, MAX_CAUSES) : []
+  return cause === undefined ? aggregated : [cause, ...aggregated]
 }
