@@ -124,6 +124,18 @@ describe('with card tokens', () => {
     expect(calls).toEqual(['ship coffee'])
   })
 
+  test("shows an old tab the 3-D Secure and the success of the changed cart's payment", async () => {
+    const { provider, routes, click, change, pay, calls } = await openCart()
+    await change('cocoa', 7000)
+    await click('3ds', 7000)
+    expect(await sendFromPage(routes, 'cart')).toBe('requires_action')
+
+    await pay()
+    expect(await sendFromPage(routes, 'cart')).toBe('succeeded')
+    expect(provider.charges).toMatchObject([{ amount: 7000 }])
+    expect(calls).toEqual(['ship cocoa'])
+  })
+
   test.for(['canceled = true', "goods = '{}'"])('ends a cart whose payment goes to review after %s', async (set) => {
     const { provider, click, pay, calls } = await openCart()
     await click('3ds')

@@ -65,7 +65,7 @@ const expectMessage = (code: PaymentCode): Promise<void> =>
     .toMatch(code === 'paid' ? /Thank you! [$€](48|50)\.00 has been paid/ : paymentMessages[code])
 
 /** Pays after an empty form and a decline, with 3-D Secure. */
-async function runCheckout(): Promise<void> {
+async function runCheckout(afterClick?: (code: PaymentCode) => Promise<void>): Promise<void> {
   await expectMessage('unpaid')
   for (const [next, code] of [
     ['', 'no-payment-method'],
@@ -75,6 +75,7 @@ async function runCheckout(): Promise<void> {
     card = next
     find('button').click()
     await expectMessage(code)
+    await afterClick?.(code)
   }
   shop.stripe.answerCheck(find('a').href, 'yes')
   document.dispatchEvent(new Event('visibilitychange'))
@@ -96,7 +97,7 @@ test('the React page charges once', async () => {
   await runCheckout()
 })
 
-test('the React page with card fields charges once', async () => {
+test('the React page with card fields shows their error, and charges once', async () => {
   shop.orders.set('order-988', { amount: 4800, currency: 'eur' })
   const numberField = {}
   for (const name of ['CardNumberElement', 'CardExpiryElement', 'CardCvcElement']) vi.stubGlobal(name, () => null)
@@ -107,7 +108,11 @@ test('the React page with card fields charges once', async () => {
   }))
   vi.stubGlobal('useStripe', () => ({
     createPaymentMethod: (params: { card: unknown }) =>
-      Promise.resolve(card && params.card === numberField ? { paymentMethod: { id: card } } : { error: {} }),
+      Promise.resolve(
+        card && params.card === numberField
+          ? { paymentMethod: { id: card } }
+          : { error: { message: 'Incomplete CVC.' } },
+      ),
   }))
 
   type Page = { CardPage: FunctionComponent<{ order: string; amount: number }> }
@@ -115,7 +120,10 @@ test('the React page with card fields charges once', async () => {
   const root = createRoot(find('main'))
   onTestFinished(() => root.unmount())
   root.render(createElement(StrictMode, null, createElement(CardPage, { order: 'order-988', amount: 4800 })))
-  await runCheckout()
+  await runCheckout(async (code) => {
+    const expected = code === 'no-payment-method' ? 'Incomplete CVC.' : ''
+    await expect.poll(() => document.querySelector('[role=alert]')?.textContent).toBe(expected)
+  })
 })
 
 test('the React component for any provider charges once', async () => {
