@@ -22,6 +22,18 @@ beforeAll(async () => {
 }, 120_000)
 afterAll(() => mongod?.stop())
 
+test('does not ship an order that is canceled during 3-D Secure', async () => {
+  const { stripe, shop, update, start3ds, deliverWebhook } = await openShop('mongoose')
+  const approve = await start3ds()
+  await update({ canceled: true })
+  const { id } = approve()
+  await deliverWebhook()
+
+  await expect.poll(() => shop.flagForReview.mock.calls).toEqual([[ORDER, id]])
+  expect(shop.shipOrder).not.toHaveBeenCalled()
+  expect(stripe.ledger.charges).toHaveLength(1)
+})
+
 for (const version of ['mongoose', 'mongoose-5']) {
   describe(`on ${version}`, { tags: 'full' }, () => {
     test('charges once after a decline, for two devices with different forms', async () => {
