@@ -7,6 +7,7 @@ import type { Intent } from '../api/intent.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import { cancelIntent } from './cancel-intent.ts'
 import { offSessionCard } from './card.ts'
+import { createDraftFrom } from './new-revision.ts'
 import { toRef, update, WAIT } from './situation.ts'
 import type { Situation, Step } from './situation.ts'
 import { isClosed, isIn } from './state.ts'
@@ -15,6 +16,7 @@ import {
   dropTries,
   failTry,
   isAbandoned,
+  isReplacingTry,
   isRunningElsewhere,
   isLeasedToThisRun,
   listOtherTries,
@@ -51,7 +53,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   const { revisions, request, stripe, nowMs } = situation
   const code = isClosed(revisions) ? 'canceled' : (cardTry.declineCode ?? 'not-paid')
   const fail = (): Step => update(failTry(revision, cardTry, code, nowMs))
-  if (isIn(revision, 'ended') || cardTry.declineCode !== undefined) return fail()
+  const isOver = isReplacingTry(cardTry) ? !canFinishReplacing(revision, cardTry, situation) : isIn(revision, 'ended')
+  if (isOver || cardTry.declineCode !== undefined) return fail()
 
   // Only `resume` charges the saved card of an abandoned attempt. A new `pay` call supersedes the attempt, and all
   // other calls leave it pending.
@@ -62,6 +65,8 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
     // Canceling a draft leaves no trace at Stripe, so a restored journal cannot know that the order is still to be paid.
     const mayBeCanceled = request.kind === 'resume' && cardTry.beganAtMs <= (request.backupAtMs ?? -Infinity)
     if (savedCard === undefined || mayBeCanceled) return fail()
+
+    if (isIn(revision, 'ended')) return takeOver(createDraftFrom(situation, revision, savedCard), cardTry, situation)
     return isLeasedToThisRun(cardTry, situation)
       ? { kind: 'create', draft: revision }
       : takeOver(revision, cardTry, situation)
@@ -87,6 +92,18 @@ function settleTry(revision: Revision, cardTry: Try, situation: Situation): Step
   return cancelIntent(revision, situation)
 }
 
+/** Whether `resume` may still charge the card of an attempt that was interrupted while it replaced this revision. */
+function canFinishReplacing(revision: Revision, cardTry: Try, { revisions, request, nowMs }: Situation): boolean {
+  // A later attempt that could not store its card may have asked for another price, transfer or fee.
+  const laterTries = revision.tries.slice(revision.tries.indexOf(cardTry) + 1)
+  if (revision !== revisions.at(-1) || laterTries.some(({ savedCard }) => savedCard === undefined)) return false
+  if (!isIn(revision, 'ended')) return true
+
+  // Any other call may have canceled the PaymentIntent on purpose, and so may a `cancel` that a backup lacks.
+  const mayContinue = request.kind === 'find' || (request.kind === 'resume' && request.backupAtMs === undefined)
+  return mayContinue && nowMs - cardTry.beganAtMs < KEY_WINDOW_MS
+}
+
 function confirmSavedCard(
   revision: RevisionIn<'open'>,
   cardTry: Try,
@@ -110,6 +127,7 @@ function confirmSavedCard(
 }
 
 function takeOver(revision: Revision, cardTry: Try, { lease, nowMs }: Situation): Step {
-  const taken = { ...cardTry, lease, isReleased: false, isSent: isIn(revision, 'open') }
+  const { isReplacing: _isReplacing, ...kept } = cardTry
+  const taken = { ...kept, lease, isReleased: false, isSent: isIn(revision, 'open') }
   return update({ ...withTry(logTry(revision, taken, nowMs), taken), lastTryAtMs: nowMs })
 }

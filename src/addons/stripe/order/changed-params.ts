@@ -8,7 +8,7 @@ import type { CheckedOrder } from './input.ts'
 import type { Situation } from './situation.ts'
 import { isIn, wasCreated } from './state.ts'
 import type { Revision } from './state.ts'
-import { hasUnresolvedTry, isRunningElsewhere } from './tries.ts'
+import { isReplacingTry, isRunningElsewhere, listUnresolvedTries } from './tries.ts'
 import { findLoggedTry } from './try-log.ts'
 
 export const DEFAULT_MAX_INTENTS = 10
@@ -38,6 +38,11 @@ export function hasOutdatedParams(revision: Revision, order: CheckedOrder, card:
   // Any other change may be just a timestamp, which must not use up the order's PaymentIntents. Without a log, this
   // attempt may also be a repeat.
   return revision.tryLog !== undefined && canceledAfterwards <= maxIntents / 2
+}
+
+/** Whether only `metadata` or `description` has changed. Any other parameter may decide who gets how much money. */
+export function hasOnlyDescriptiveChanges(revision: Revision, order: CheckedOrder): boolean {
+  return listChangedPairs(revision, order).every((pair) => /^(?:metadata\[|description=)/.test(pair))
 }
 
 /** The `name=value` pairs that only the stored create request has, or only the order. */
@@ -71,7 +76,8 @@ function isInUse(revision: Revision, situation: Situation): boolean {
   const isAboutToConfirm = revision.tries.some(
     (cardTry) => isRunningElsewhere(cardTry, situation) && findLoggedTry(revision, cardTry.id),
   )
-  if (isAboutToConfirm || hasUnresolvedTry(situation)) return true
+  const isNeeded = listUnresolvedTries(situation).some((cardTry) => !isReplacingTry(cardTry))
+  if (isAboutToConfirm || isNeeded) return true
 
   const intent = isIn(revision, 'open') ? situation.stripe.intents.get(revision.state.intentId) : undefined
   return intent !== undefined && toAnswer(intent).status !== 'declined'

@@ -9,6 +9,7 @@ import type { FormFields } from '../api/form.ts'
 import { INTENT_METADATA } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
 import { MAX_SESSION_MS } from '../api/session.ts'
+import { replaceSavedCard } from './card.ts'
 import { getDataParam, toFields } from './checkout-input.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import { getAskedCreatedAtMs } from './situation.ts'
@@ -75,6 +76,19 @@ export function createDraft(situation: Situation, terms: Terms, params: FormFiel
   const { account: _account, ...price } = terms
   const body = encodeForm({ ...params, ...price, metadata: hasOrderMetadata ? withName : withKey })
   return { ...revision, entry: { ...entry, request: { ...entry.request, body } }, terms, hasOrderMetadata, tryLog: [] }
+}
+
+/** Like `createDraft`, with the terms and parameters of an earlier revision, because `resume` does not have the order. */
+export function createDraftFrom(situation: Situation, earlier: Revision, savedCard: string): Revision {
+  const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
+  const { terms, account, hasOrderMetadata } = earlier
+  const { key, request, eventAtMs } = earlier.entry
+
+  const withNewKey = (request.body ?? '').replaceAll(key, revision.entry.key)
+  const body = replaceSavedCard(withNewKey, savedCard)
+  const entry = { ...revision.entry, eventAtMs, request: { ...revision.entry.request, body } }
+
+  return { ...revision, entry, terms, account, hasOrderMetadata, tryLog: [] }
 }
 
 /**

@@ -18,7 +18,12 @@ import { answerPaid } from './answer-paid.ts'
 import { hasJustReleased, isReleaseDue, releaseHeldFailures, tidyUpCallbacks } from './callback-timing.ts'
 import { cancelIntent, cancelCompeting, cancelTries, giveUpOpen } from './cancel-intent.ts'
 import { deriveTryId, isOffSession, isSavingCard } from './card.ts'
-import { countCanceledIntents, DEFAULT_MAX_INTENTS, hasOutdatedParams } from './changed-params.ts'
+import {
+  countCanceledIntents,
+  DEFAULT_MAX_INTENTS,
+  hasOnlyDescriptiveChanges,
+  hasOutdatedParams,
+} from './changed-params.ts'
 import type { Card } from '../api/api.ts'
 import type { CheckedCheckout } from './checkout-input.ts'
 import type { CheckedOrder } from './input.ts'
@@ -242,9 +247,13 @@ function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
   const own = current.tries.find((cardTry) => cardTry.id === id)
   const isStored = own && isLeasedToThisRun(own, situation) && own.lease.untilMs > nowMs + MIN_LEASE_MS
   if (!isStored || (willConfirm && !own.isSent)) {
-    const savedCard = isUsable && isOffSession(card) && order.terms.amount > 0 ? card.token : undefined
+    // `resume` knows only this revision's parameters, so it gets no card if they could pay another transfer or fee.
+    const isReplacing = needsNewParams && hasOnlyDescriptiveChanges(current, order)
+    const canResume = (isUsable || isReplacing) && isOffSession(card) && order.terms.amount > 0
+    const saved = canResume && { savedCard: card.token, ...(isReplacing && { isReplacing }) }
+
     const times = { beganAtMs: nowMs, firstBeganAtMs: own?.firstBeganAtMs ?? own?.beganAtMs }
-    const cardTry = { id, savedCard, ...times, lease, isReleased: false, isSent: willConfirm || own?.isSent === true }
+    const cardTry = { id, ...saved, ...times, lease, isReleased: false, isSent: willConfirm || own?.isSent === true }
     const otherLease = current.lease && current.lease.untilMs > nowMs ? current.lease : null
     const logged = isUsable ? logTry(current, cardTry, nowMs) : current
     return update({ ...withTry(logged, cardTry), lease: otherLease, lastTryAtMs: nowMs })

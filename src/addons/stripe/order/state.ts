@@ -94,6 +94,11 @@ export interface Try {
   readonly id: string
   /** The saved card, if `resume` may finish this attempt with it. A token from the browser is never stored. */
   readonly savedCard?: string | undefined
+  /**
+   * Set while a saved-card attempt replaces this revision only for new `metadata` or a new `description`. `resume` may
+   * finish it with this revision's parameters, even if the PaymentIntent is already canceled.
+   */
+  readonly isReplacing?: true
   readonly beganAtMs: number
   /** The original `beganAtMs`, kept when a repeated call overwrites that field. Only alerts use it. */
   readonly firstBeganAtMs?: number | undefined

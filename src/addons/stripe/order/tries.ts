@@ -54,16 +54,23 @@ export function hasRunningTry(situation: Situation): boolean {
 }
 
 /**
- * Whether another payment attempt could still move money without a new call: its confirm request has no known result,
- * or `resume` may still charge its saved card.
+ * The other payment attempts that could still move money without a new call: their confirm request has no known result,
+ * or `resume` may still charge their saved card.
  */
+export function listUnresolvedTries(situation: Situation): Try[] {
+  return listOtherTries(situation)
+    .filter(({ revision, cardTry }) => isIn(revision, 'draft', 'open') || isReplacingTry(cardTry))
+    .map(({ cardTry }) => cardTry)
+    .filter(({ declineCode, isSent, savedCard }) => declineCode === undefined && (isSent || savedCard !== undefined))
+}
+
 export function hasUnresolvedTry(situation: Situation): boolean {
-  return listOtherTries(situation).some(
-    ({ revision, cardTry }) =>
-      isIn(revision, 'draft', 'open') &&
-      cardTry.declineCode === undefined &&
-      (cardTry.isSent || cardTry.savedCard !== undefined),
-  )
+  return listUnresolvedTries(situation).length > 0
+}
+
+/** Whether `Try.isReplacing` still applies. The flag stays when `cancel` removes the card, or billonce 0.12.0 sends it. */
+export function isReplacingTry({ isReplacing, isSent, savedCard }: Try): boolean {
+  return isReplacing === true && !isSent && savedCard !== undefined
 }
 
 /** Adds the payment attempt, or replaces the attempt with the same ID. */

@@ -163,6 +163,19 @@ test.each([
   expect(countDeclines(shop)).toBe(3)
 })
 
+test('the decline of a replaced intent lasts its whole day', async () => {
+  const shop = openStampingShop()
+  const card = saveCard(shop, DECLINED)
+  const dayEndsAtMs = Date.now() + DAY_MS
+  const declined = await runJob(shop, card)
+  await runJob(shop, saveCard(shop, DECLINED))
+
+  await pass(dayEndsAtMs - MINUTE_MS - Date.now())
+
+  expect(await runJob(shop, card)).toEqual(declined)
+  expect([countDeclines(shop), countRequests(shop, 'cancel')]).toEqual([2, 1])
+})
+
 test.each([THREE_D_SECURE, DEBIT])('repeats do not cancel a pending payment with %s', async (card) => {
   const shop = openStampingShop()
   const saved = saveCard(shop, DECLINED)
