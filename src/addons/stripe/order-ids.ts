@@ -1,4 +1,4 @@
-/** Numbers the orders of a customer who buys the same thing again: `pack:user-7:1`, `pack:user-7:2`, and so on. */
+/** Checks order IDs, and numbers the orders of a customer who buys again: `pack:user-7:1`, `pack:user-7:2`, and so on. */
 import { assertKnownOptions, assertObject } from '../../core/model/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
@@ -24,6 +24,19 @@ export interface FulfilledOrderOptions {
 
 /** How many canceled orders a restored journal may have lost before the one that is in use. */
 export const MAX_LOST_CANCELS = 3
+
+/** Far above the 255 characters of a stored ID, because padding and decomposed accents make its look-alikes longer. */
+const MAX_LOOK_ALIKE_LENGTH = 10_000
+
+/**
+ * Checks the type and size of an order ID. The other rules apply only after the journal is read, because an ID such as
+ * `'may\r'` has to find the stored order `may`.
+ *
+ * @throws {InvalidInputError} the value cannot be the ID of any order
+ */
+export function readOrderId(value: unknown): string {
+  return typeof value === 'string' && value.length <= MAX_LOOK_ALIKE_LENGTH ? value : readOperationId(value)
+}
 
 /** Of the orders that are neither used nor canceled, returns the paid one, the last that was tried, or the first. */
 export async function findNextOrderId(

@@ -329,6 +329,9 @@ export interface StripePayments {
    * @returns a function that unsubscribes
    */
   subscribe(listener: (event: PaymentEvent) => void): () => void
-  /** Closes the client and the default journal. A journal that you passed stays open. */
+  /**
+   * Closes the client and the default journal. A journal that you passed stays open. It first waits, for up to 15 seconds,
+   * until an earlier `cancel` has stored that the order's pending payment attempts are canceled.
+   */
   close(): Promise<void>
 }

@@ -9,6 +9,7 @@ import { assertObject } from '../../core/model/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { JsonValue } from '../../core/model/json.ts'
+import { readOperationId } from '../../core/model/key.ts'
 import { MINUTE_MS } from '../../core/model/time.ts'
 import { SUBSCRIPTION_UNPAID } from './answer.ts'
 import type { EmbeddedSignUpAnswer, SignUpAnswer, Subscription } from './answer.ts'
@@ -105,7 +106,7 @@ export class SignUp {
     this.#context = context
     this.#name = name
     this.#params = params
-    this.#orderId = `${name}:1`
+    this.#orderId = readOperationId(`${name}:1`)
     this.#asked = this.#buildCheckout(true)
   }
 

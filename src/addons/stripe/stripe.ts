@@ -41,7 +41,7 @@ import { Renewals } from './renewals/renewals.ts'
 import { RenewalStore } from './renewals/store.ts'
 import { handleRequest } from './http/routes.ts'
 import { createForHost } from './http/serverless.ts'
-import { findNextOrderId } from './order-ids.ts'
+import { findNextOrderId, readOrderId } from './order-ids.ts'
 import { SignUp } from './sign-up.ts'
 import type { SignUpParams } from './sign-up.ts'
 
@@ -171,7 +171,7 @@ function createPayments<Tx>(
     // Time out before the browser does. If Stripe is still working by then, we retry with the same idempotency key.
     retry: { attemptTimeoutMs: 10_000 },
   })
-  const { journal, receiver } = getInternals(client)
+  const { journal, receiver, calls } = getInternals(client)
   const { clock } = journal
   // Subscribe to the client only once we have a listener, because the journal builds no events without subscribers.
   let isForwarding = !events.isIdle
@@ -238,7 +238,7 @@ function createPayments<Tx>(
       )
     },
     async charge(orderId, { paymentMethod = '', ...given }) {
-      const operationId = parseObjectId(orderId)
+      const operationId = readOrderId(orderId)
       const isFree = roundNearWhole(given.amount) === 0
       mustBe(isFree || /^(?:pm|card|src)_\w+$/.test(paymentMethod), 'paymentMethod', 'the ID of a saved card, pm_…')
       const card = offSessionCard(paymentMethod)
@@ -260,7 +260,7 @@ function createPayments<Tx>(
     checkout: (async (operationId: string, params: CheckoutParams) => {
       assertCheckout()
       return await orders.checkout(
-        parseObjectId(operationId),
+        readOrderId(operationId),
         checkCheckout(params, returnUrl, clock.nowMs()),
         offeredIds.has(operationId),
       )
@@ -270,7 +270,7 @@ function createPayments<Tx>(
       return await new SignUp({ journal, stripe, orders, returnUrl, onError }, parseObjectId(name), params).run()
     }) as StripePayments['signUp'],
     async find(operationId, more?: FindOrderOptions) {
-      return (await orders.run(parseObjectId(operationId), { kind: 'find', ...readOrderHints(more) })).answer
+      return (await orders.run(readOrderId(operationId), { kind: 'find', ...readOrderHints(more) })).answer
     },
     async cancel(operationId, more?: CancelOrderOptions) {
       // A program may pass its whole order row for `account`, so ignore columns that only share an option's name.
@@ -279,9 +279,12 @@ function createPayments<Tx>(
       const force = isForced ? { by: readName(given.by, 'force.by'), why: readName(given.why, 'force.why') } : undefined
       const ownIntentId = isIntentId(intent) ? intent : undefined
       const request = { kind: 'cancel', ...readOrderHints(more), ownIntentId, force } as const
-      return await orders.cancel(parseObjectId(operationId), request).catch(hideStripeMessage)
+
+      const canceling = orders.cancel(readOrderId(operationId), request)
+      calls.finishBeforeClose(canceling)
+      return await canceling.catch(hideStripeMessage)
     },
-    refund: (operationId, params) => refunds.refund(parseObjectId(operationId), params),
+    refund: (operationId, params) => refunds.refund(operationId, params),
     async nextOrderId(prefix, more) {
       const id = await findNextOrderId(journal, parseObjectId(prefix), more)
       offeredIds.delete(id)

@@ -44,6 +44,8 @@ export class Orders {
   readonly #events: PaymentEvents
   readonly #context: Omit<RunContext, 'journalSinceMs'>
   readonly #warned = new Set<string>()
+  /** The running payment attempts, each with its order ID. */
+  readonly #attempts = new Map<Promise<OrderResult>, string>()
   #journalSinceMs: number | undefined
   #hasFindRegistered = false
 
@@ -58,7 +60,14 @@ export class Orders {
 
   /** Like `run`, for a payment attempt, which always has an answer. */
   async ask(operationId: string, request: OrderRequest & { kind: 'pay' | 'reject' }): Promise<Answer> {
-    return (await this.run(operationId, request)).answer ?? CHECKING
+    const attempt = this.run(operationId, request)
+    this.#attempts.set(attempt, operationId)
+
+    try {
+      return (await attempt).answer ?? CHECKING
+    } finally {
+      this.#attempts.delete(attempt)
+    }
   }
 
   /** The work of `payments.checkout`. */
@@ -85,7 +94,16 @@ export class Orders {
     operationId: string,
     request: OrderRequest & { kind: 'cancel' },
   ): Promise<'canceled' | 'paid' | 'processing'> {
-    const { answer = CHECKING, revisions } = await this.run(operationId, request)
+    const earlier = [...this.#attempts].filter(([, id]) => id === operationId).map(([attempt]) => attempt)
+    let result = await this.run(operationId, request)
+
+    // `close()` has ended the retries, which would have found an attempt that was still being stored.
+    if (result.answer?.status === 'checking' && this.#context.journal.closing.aborted && earlier.length > 0) {
+      await Promise.allSettled(earlier)
+      result = await this.run(operationId, request)
+    }
+
+    const { answer = CHECKING, revisions } = result
     if (answer.status === 'paid' || answer.status === 'processing') return answer.status
     if (answer.status === 'refused' && answer.code === 'canceled') return 'canceled'
 

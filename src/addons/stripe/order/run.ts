@@ -113,8 +113,9 @@ export class OrderRun {
   async run(maySend: (step: StripeStep) => boolean = () => true): Promise<OrderAnswer | undefined> {
     const { journal, callbacks } = this.#context
     const { kind } = this.#request
+    // `repeatUntilClear` starts no pass after `close()`, but `cancel` needs one to mark the attempts as canceled.
     const result =
-      kind === 'pay' || kind === 'checkout' || kind === 'reject' || kind === 'cancel'
+      kind === 'pay' || kind === 'checkout' || kind === 'reject' || (kind === 'cancel' && !journal.closing.aborted)
         ? await repeatUntilClear(journal, (isTimeUp) => this.#pass((step) => !isTimeUp() || this.#mayRunLate(step)))
         : await this.#pass((step) => !journal.closing.aborted && maySend(step))
     const answer = result.kind === 'done' ? result.value : ({ status: 'checking' } as const)

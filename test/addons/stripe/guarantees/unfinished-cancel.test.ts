@@ -57,6 +57,21 @@ async function runDyingCancel(shop: Shop): Promise<void> {
   expect(isDead).toBe(true)
 }
 
+/** A process with slow journal writes. Those that have not finished by the end of `close()` are lost. */
+function startSlowProcess(shop: Shop) {
+  let hasExited = false
+  const delay = () => new Promise<void>((resolve) => void setTimeout(() => hasExited || resolve(), 200))
+  const payments = shop.newBackend({
+    journal: {
+      ...shop.journal,
+      insert: (...args) => delay().then(() => shop.journal.insert(...args)),
+      replace: (...args) => delay().then(() => shop.journal.replace(...args)),
+    },
+  })
+
+  return { payments, exit: () => settled(payments.close().then(() => (hasExited = true))) }
+}
+
 describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s', (begins) => {
   test.each([
     ['throws', cancelInOutage],
@@ -84,6 +99,20 @@ describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s'
 
     endOutage()
     expect(await settled<unknown>(shop.payments[method](ID))).toEqual(result)
+    expect(getEffects(shop)).toEqual(CANCELED)
+  })
+
+  test.each([0, 100])('close() waits until a cancel from %i ms earlier is stored', async (earlierMs) => {
+    const { shop, card, endOutage } = openShopWithOutage(begins)
+    await runJob(shop, card)
+
+    const { payments, exit } = startSlowProcess(shop)
+    payments.cancel(ID).catch(() => {})
+    if (earlierMs > 0) await pass(earlierMs)
+    await exit()
+
+    endOutage()
+    await runCron(shop)
     expect(getEffects(shop)).toEqual(CANCELED)
   })
 
@@ -146,6 +175,20 @@ describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s'
     await runCron(shop)
     expect(getEffects(shop)).toEqual({ ...NOTHING, failed: [ID] })
   })
+})
+
+test('close() waits for the cancel of a charge that is still being stored', async () => {
+  const shop = openShop()
+  const { payments, exit } = startSlowProcess(shop)
+  await settled(payments.find(ID))
+  payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) }).catch(() => {})
+  await pass(100)
+
+  payments.cancel(ID).catch(() => {})
+  await exit()
+
+  await runCron(shop)
+  expect(getEffects(shop)).toEqual(CANCELED)
 })
 
 test('runs onPaid if the confirm had paid before the outage', async () => {
