@@ -117,9 +117,12 @@ async function runGuide<Name extends string>(
 
       const release = await holdFlush(mongod)
       const writing = exec.call(this)
-      const timing = await Promise.race([writing.then(() => 'returned early'), sleep(HOLD_MS, 'waited')]).finally(
-        release,
-      )
+      let timing: string
+      try {
+        timing = await Promise.race([writing.then(() => 'returned early'), sleep(HOLD_MS, 'waited')])
+      } finally {
+        await release()
+      }
       writes.push(`${name} ${timing}`)
 
       // Wait for a flush. If the flusher has not woken up by the next hold, that hold times out.

@@ -166,7 +166,7 @@ describe('at a server', () => {
 
     const hint = 'The receipt has status "ok" and payment_status "failed".'
     expect(await charge(billing)).toMatchObject({ status: 'accepted', hint })
-    await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toThrow()
+    await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toThrow('is accepted')
     await charge(billing, 'order-2')
 
     expect([server.charges, shipped]).toEqual([2, []])
