@@ -163,7 +163,7 @@ export class BackgroundDelivery {
       throttle.getWaitMs('first') + this.stops.waitMs === 0
     ) {
       this.#deliveries.pause.reset()
-      this.#begin(this.#queue.take('first', true), 'new')
+      this.#begin(this.#queue.takeNewest(), 'new')
     } else this.#notify()
     // Keep a serverless host running for the first attempt and for any retries. A failed attempt starts the main loop
     // before it resolves, so `#running` is read only after the attempt.
@@ -374,7 +374,7 @@ export class BackgroundDelivery {
       // In a backoff or after a timeout, a write unlike the failed ones goes next, in case only one route or customer is
       // broken. Of those it is the newest, because older ones may be as bad as the failed ones.
       const isWary = lane === 'first' && (this.#isWary || first.serialLeft > 0 || first.failure === 'timeout')
-      this.#begin(isWary ? queue.takeBest(this.stops.getSuspicion) : queue.take(lane, false), 'due')
+      this.#begin(isWary ? queue.takeBest(this.stops.getSuspicion) : queue.take(lane, nowMs), 'due')
     }
   }
 

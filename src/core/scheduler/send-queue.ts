@@ -2,6 +2,7 @@
  * The entries that background delivery knows of, and the order in which it sends them. It keeps a few numbers for each
  * entry, so that a retry needs no scan of the journal. The journal stays the truth: an item may be out of date.
  */
+import { CHARGE_SEND_BEFORE_MS } from '../model/builtin-writes.ts'
 import { getClockSetBackMs, getExpiryMs, getLastChanceMs, getWaitingSinceMs } from '../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
 import type { JsonValue } from '../model/json.ts'
@@ -61,6 +62,11 @@ export class SendQueue {
   /** The due items of each lane, in send order. These lists and `#waiting` may still hold items that were removed. */
   readonly #due: Record<Lane, QueueItem[]> = { first: [], retry: [] }
   #waiting: QueueItem[] = []
+  /**
+   * The charges of `#due.first`, by expiry. They are not moved to its front, because `takeNewest` and `takeBest` look for
+   * new writes at its end, and would miss a charge beside the backlog of a broken route.
+   */
+  readonly #charges: QueueItem[] = []
   /** The due retries in their other order, and whether it is that order's turn. See `sort`. */
   #byWaiting: QueueItem[] = []
   #isByWaiting = false
@@ -102,10 +108,20 @@ export class SendQueue {
   }
 
   #place(nowMs: number, item: QueueItem): void {
-    if (item.attempts === 0 && item.dueAtMs <= nowMs) return void this.#due.first.push(item)
+    if (item.attempts === 0 && item.dueAtMs <= nowMs) return this.#placeFirstAttempt(item)
     this.#waiting.push(item)
     const intervalMs = Math.max(SORT_INTERVAL_MS, SORT_INTERVAL_PER_ITEM_MS * this.items.size)
     this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, nowMs + intervalMs))
+  }
+
+  #placeFirstAttempt(item: QueueItem): void {
+    this.#due.first.push(item)
+    if (item.kind !== 'charge') return
+
+    // A client that sends each write at once never calls `take`, so the list would grow forever.
+    this.#dropRemovedHead(this.#charges)
+    const index = this.#charges.findLastIndex(({ expiryMs }) => expiryMs <= item.expiryMs) + 1
+    this.#charges.splice(index, 0, item)
   }
 
   /** Makes every item due, unless the server has asked for a delay. */
@@ -117,15 +133,32 @@ export class SendQueue {
   /** Whether the lane has a due item. */
   has(lane: Lane): boolean {
     const due = this.#due[lane]
-    while (due[0] && !this.#isCurrent(due[0])) due.shift()
+    this.#dropRemovedHead(due)
     return due.length > 0
   }
 
-  /** Removes the lane's next item, or else its last one. */
-  take(lane: Lane, isLast: boolean): QueueItem | undefined {
-    const due = lane === 'retry' && this.#isByWaiting ? this.#byWaiting : this.#due[lane]
+  /** Removes the lane's next item. */
+  take(lane: Lane, nowMs: number): QueueItem | undefined {
+    const due = this.#chooseList(lane, nowMs)
     for (;;) {
-      const item = isLast ? due.pop() : due.shift()
+      const item = due.shift()
+      if (!item || this.remove(item)) return item
+    }
+  }
+
+  #chooseList(lane: Lane, nowMs: number): QueueItem[] {
+    if (lane === 'retry') return this.#isByWaiting ? this.#byWaiting : this.#due.retry
+
+    // A charge in its last hour goes first, or it would expire behind a backlog of usage.
+    this.#dropRemovedHead(this.#charges)
+    const [charge] = this.#charges
+    return charge && charge.expiryMs - nowMs <= CHARGE_SEND_BEFORE_MS ? this.#charges : this.#due.first
+  }
+
+  /** Removes the newest of the due first attempts. */
+  takeNewest(): QueueItem | undefined {
+    for (;;) {
+      const item = this.#due.first.pop()
       if (!item || this.remove(item)) return item
     }
   }
@@ -141,7 +174,7 @@ export class SendQueue {
       if (rank < (best?.rank ?? Infinity)) best = { index, rank }
     }
     if (best) due.push(...due.splice(best.index, 1))
-    return this.take('first', true)
+    return this.takeNewest()
   }
 
   /** @returns whether the item was in the queue */
@@ -185,6 +218,10 @@ export class SendQueue {
       this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
     }
     return urgent.sort((a, b) => Math.sign(b.attempts) - Math.sign(a.attempts))
+  }
+
+  #dropRemovedHead(list: QueueItem[]): void {
+    while (list[0] && !this.#isCurrent(list[0])) list.shift()
   }
 
   readonly #isCurrent = (item: QueueItem): boolean => this.items.get(item.key) === item

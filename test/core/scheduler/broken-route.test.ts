@@ -36,6 +36,24 @@ test('charges are billed within five minutes while the usage route is down', asy
   expect(Math.max(...minutes)).toBeLessThan(5)
 })
 
+test('bills new charges within two minutes beside a long backlog of the broken route', async () => {
+  const worker = startWorker((body) => body.includes('pages'))
+  for (let n = 0; n < 1500; n += 1) await worker.record('c1')
+  await pass(MINUTE_MS)
+
+  for (let n = 0; n < 5; n += 1) await worker.charge()
+  await pass(2 * MINUTE_MS)
+  expect(await worker.stop()).toHaveLength(5)
+})
+
+test('bills older usage within five minutes while the charge route is down', async () => {
+  const worker = startWorker((body) => !body.includes('pages'))
+  await Promise.all(Array.from({ length: 200 }, (_, n) => (n < 100 ? worker.record('c1') : worker.charge())))
+
+  await pass(5 * MINUTE_MS)
+  expect(await worker.stop()).toHaveLength(100)
+})
+
 test('finds charges behind 2,000 newer writes of the broken route', { tags: 'full' }, async () => {
   const worker = startWorker((body) => body.includes('pages'))
   for (let n = 0; n < 2050; n += 1) await (n >= 20 && n < 50 ? worker.charge() : worker.record('c1'))

@@ -1,4 +1,4 @@
-/** In a cron job, charges do not expire behind a backlog of usage, and do not starve it either. */
+/** In a cron job or a worker, charges do not expire behind a backlog of usage, and do not starve it either. */
 import type { BillingClientOptions, WriteOptions } from 'billonce'
 import { createTenants } from 'billonce/tenants'
 import { delay, status } from 'billonce/testing'
@@ -127,6 +127,19 @@ test('a charge that got a 429 is retried before the backlog of usage ends', asyn
   expect(countBilled().charge).toBe(4)
 })
 
+test('retries an attempted charge behind more than a page of usage', async () => {
+  const { queue, run, another, interceptRoute, countBilled } = setUpCron()
+  await queue('usage', MORE_THAN_A_PAGE)
+  const fetch = interceptRoute('charge', async () => new Response(null, { status: 500 }))
+  const web = another({ fetch, retry: { maxAttempts: 1 } })
+  await settled(web.charge(coffee, { operationId: 'rent' }))
+  await settled(web.close())
+  expect(countBilled()).toEqual({ charge: 0, usage: 0 })
+
+  await run()
+  expect(countBilled().charge).toBe(1)
+})
+
 test('usage is sent while the listing of charges hangs', async () => {
   const { run, countBilled, journal } = await setUpChargesBehindUsage(1)
   await run({ journal: interceptJournal(journal, ({ method }, call) => (method === 'list' ? hang() : call())) })
@@ -182,4 +195,25 @@ test('start() finds charges behind more than an hour of older usage', { tags: 'f
   await pass(HOUR_MS)
   await settled(worker.close({ withinMs: 0 }))
   expect(countBilled().charge).toBe(5)
+})
+
+test.each(['client', 'tenants'])('%s.start() bills charges queued behind an hour of its own usage', async (runner) => {
+  const { another, countBilled, journal, receiver } = setUpCron()
+  receiver.faults.add(delay(12_000))
+  const options = { baseUrl: BASE_URL, journal, fetch: receiver.fetch, concurrency: 1 }
+  const worker =
+    runner === 'client'
+      ? another(options)
+      : createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
+  const billing = 'client' in worker ? worker.client(SCOPE) : worker
+
+  worker.start()
+  for (let n = 0; n < 320; n += 1) {
+    const call = { operationId: `may-${n}`, background: true } as const
+    await (n < 300 ? billing.recordUsage({ meter: 'sms', quantity: 1 }, call) : billing.charge(coffee, call))
+  }
+  await vi.advanceTimersByTimeAsync(2 * HOUR_MS)
+
+  await settled(worker.close())
+  expect(countBilled()).toEqual({ charge: 20, usage: 300 })
 })

@@ -1,8 +1,9 @@
-/** The order in which background delivery retries. */
+/** The order in which background delivery sends and retries. */
 import { expect, test } from 'vitest'
 import { SendQueue } from '../../../src/core/scheduler/send-queue.ts'
 import { isDeliverable } from '../../../src/core/model/entry.ts'
 import type { IdempotencyKey } from '../../../src/core/model/key.ts'
+import { HOUR_MS } from '../../../src/core/model/time.ts'
 import { after, began, named, NAMED_AT_MS, replied } from '../model/fixtures.ts'
 
 const NOW_MS = NAMED_AT_MS + 1000
@@ -18,7 +19,7 @@ function fill(retries: Record<string, [number, number]>, changedAtMs = Infinity)
   let version = 0
   return {
     queue,
-    take: (count: number) => Array.from({ length: count }, () => queue.take('retry', false)?.key).join(''),
+    take: (count: number) => Array.from({ length: count }, () => queue.take('retry', NOW_MS)?.key).join(''),
     /** Another entry comes back from its nth attempt. */
     fail: (attemptsBegun: number, dueAtMs = Infinity): void => {
       const entry = { ...named(), attemptsBegun, version: (version += 1) }
@@ -54,8 +55,8 @@ test('a write that got four errors goes before one that timed out twice', () => 
     if (isDeliverable(entry)) queue.add(entry, NOW_MS, 0)
   }
   queue.sort(NOW_MS, Infinity)
-  expect(queue.take('retry', false)?.key).toBe('unlucky')
-  expect(queue.take('retry', false)?.key).toBe('hangs')
+  expect(queue.take('retry', NOW_MS)?.key).toBe('unlucky')
+  expect(queue.take('retry', NOW_MS)?.key).toBe('hangs')
 })
 
 test.each([
@@ -65,4 +66,23 @@ test.each([
   const { queue, fail } = fill(Object.fromEntries(Array.from({ length: count - 1 }, (_, key) => [key, [1, 1]])))
   fail(1, NOW_MS + 1)
   expect(queue.nextDueAtMs).toBe(NOW_MS + intervalMs)
+})
+
+test('a charge goes before older first attempts once its last hour has begun', () => {
+  const queue = new SendQueue()
+  for (const [key, kind, hours] of [
+    ['sms', 'usage', 1],
+    ['mail', 'usage', 9],
+    ['invoice', 'charge', 3],
+    ['renewal', 'charge', 1],
+    ['top-up', 'charge', 1],
+  ] as const) {
+    const entry = { ...named(), key: key as IdempotencyKey, kind, sendBeforeAtMs: NOW_MS + hours * HOUR_MS }
+    if (isDeliverable(entry)) queue.add(entry, NOW_MS, 0)
+  }
+  const takeAfter = (hours: number) => queue.take('first', NOW_MS + hours * HOUR_MS)?.key
+
+  expect(takeAfter(0)).toBe('renewal')
+  expect(queue.takeNewest()?.key).toBe('top-up')
+  expect([0, 2, 2, 2].map(takeAfter)).toEqual(['sms', 'invoice', 'mail', undefined])
 })
