@@ -8,6 +8,7 @@ import { findEntry, getInternals } from '../core/client/internals.ts'
 import type { ClientInternals, OperationRef } from '../core/client/internals.ts'
 import { JournalUnavailableError, NotFoundError } from '../core/errors.ts'
 import type { Journal } from '../core/journal/journal.ts'
+import { toListFilter } from '../core/journal/list-filter.ts'
 import type { JournalStore, ListFilter, NewestFilter, Page } from '../core/journal/store.ts'
 import { readUnhandledPage } from '../core/journal/unhandled.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
@@ -97,7 +98,7 @@ export async function* scanPages(
     const page =
       isNewestFirst && store.listNewest
         ? await store.listNewest(filter, limit, after)
-        : await store.list(filter, limit, after)
+        : await store.list(toListFilter(store, filter), limit, after)
     yield page
     after = page.next
   } while (after !== undefined)

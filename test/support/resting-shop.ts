@@ -54,6 +54,7 @@ export async function createFormBuilder(): Promise<(id: string, ageMs: number, s
   })
 }
 
+/** Only the journal's own `list` gets the hint. */
 export function ignoreRestingHint(journal: JournalStore): JournalStore {
-  return { ...journal, list: (filter, ...paging) => journal.list({ ...filter, skipResting: undefined }, ...paging) }
+  return { ...journal, list: (...args) => journal.list(...args) }
 }

@@ -1,5 +1,6 @@
 /** The `JournalStore` methods, shared by the pooled journal and the journal that is bound to a caller's transaction. */
 import type { JournalEntry } from '../../core/model/entry.ts'
+import { markSkipsResting } from '../../core/journal/list-filter.ts'
 import type { InsertResult, JournalStore, OpenCount, Page, Prunable, Seen } from '../../core/journal/store.ts'
 import { countByState, listFiltered } from './listing.ts'
 import { decodeRow, decodeRowPage, readCursor, readPruneCursor } from './rows.ts'
@@ -77,7 +78,9 @@ export function createStoreMethods(names: TableNames, sql: Statements, access: E
       // The state column is always written from a valid entry.
       return rows.map((row) => ({ ...row, count: Number(row['count']) })) as unknown as readonly OpenCount[]
     },
-    list: (filter, limit, after) => listFiltered(read, names, filter, { limit, after, isNewestFirst: false }),
+    list: markSkipsResting((filter, limit, after) =>
+      listFiltered(read, names, filter, { limit, after, isNewestFirst: false }),
+    ),
     listNewest: (filter, limit, after) => listFiltered(read, names, filter, { limit, after, isNewestFirst: true }),
     listUnhandled: (place, limit, after) =>
       listFiltered(read, names, { ...place, unhandled: true }, { limit, after, isNewestFirst: false }),

@@ -14,6 +14,7 @@ import type { Statuses } from '../model/receipt-status.ts'
 import type { Period } from '../model/form-rest.ts'
 import { raceDeadline } from '../async.ts'
 import type { Clock } from '../runtime.ts'
+import { toListFilter } from './list-filter.ts'
 import { isUnchangedSinceRead } from './store.ts'
 import type { InsertResult, JournalStore, OpenCount, Page } from './store.ts'
 
@@ -211,7 +212,7 @@ export class Journal {
     kind?: string,
     skipResting?: Period,
   ): AsyncGenerator<JournalEntry> {
-    const filter = { ...this.place, states, ...(kind && { kind }), ...(skipResting && { skipResting }) }
+    const filter = toListFilter(this.store, { ...this.place, states, ...(kind && { kind }), skipResting })
     let count = 0
     const read = (after?: string): Promise<Page> => this.store.list(filter, getPageSize(count), after)
 

@@ -26,7 +26,7 @@ export interface ListFilter {
   readonly keyPrefix?: string | undefined
   /**
    * @internal Leaves out the forms whose `findSkippableRest` covers this whole period. This is only an optimization
-   * hint: a journal may also return them.
+   * hint: a journal may also return them. Pass it through `toListFilter`, so that only our own journals get it.
    */
   readonly skipResting?: Period | undefined
 }

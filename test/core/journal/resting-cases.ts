@@ -2,6 +2,7 @@
 import { findAlerts, reconcile } from 'billonce/admin'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test } from 'vitest'
+import { canSkipResting, markSkipsResting } from '../../../src/core/journal/list-filter.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { createFormBuilder, ignoreRestingHint, openShop } from '../../support/resting-shop.ts'
 import type { Form } from '../../support/resting-shop.ts'
@@ -83,6 +84,12 @@ export function testRestingHint(openEmpty: () => JournalStore): void {
     expect(alerts).toEqual(await findAlerts(ignoreRestingHint(journal)))
   })
 
+  test('a spread of the journal gets the hint, unless it replaces `list`', () => {
+    const journal = openEmpty()
+    expect(canSkipResting({ ...journal })).toBe(true)
+    expect(canSkipResting(ignoreRestingHint(journal))).toBe(false)
+  })
+
   test('a cron run reads only the sessions that it may look up, and `reconcile` asks about all', async () => {
     const journal = await fill(
       buildResting('resting'),
@@ -92,11 +99,11 @@ export function testRestingHint(openEmpty: () => JournalStore): void {
     const read = new Set<string>()
     const { billing, lookUps } = openShop({
       ...journal,
-      async list(...args) {
+      list: markSkipsResting(async (...args) => {
         const page = await journal.list(...args)
         for (const { operationId } of page.entries) read.add(operationId)
         return page
-      },
+      }),
     })
     onTestFinished(() => billing.close())
 

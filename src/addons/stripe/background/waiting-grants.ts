@@ -20,10 +20,11 @@ export class WaitingGrantChecker implements Checker {
   async *list(): AsyncGenerator<JournalEntry> {
     const { store, place } = this.journal
     // Without `flagged`, every run would read the tallies of all payments.
-    const filter = { ...place, states: ['canceled'], flagged: true } as const
+    const filter = { ...place, states: ['canceled'] } as const
     const pages = this.journal.listPages(
       'list',
-      (after) => store.listNewest?.(filter, PAGE_SIZE, after) ?? store.list(filter, PAGE_SIZE, after),
+      (after) =>
+        store.listNewest?.({ ...filter, flagged: true }, PAGE_SIZE, after) ?? store.list(filter, PAGE_SIZE, after),
     )
     for await (const { entries } of pages) yield* entries
   }

@@ -11,6 +11,7 @@ import { beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { billonce } from '../../../cli/cli.ts'
 import { newDatabase } from '../../../support/postgres.ts'
 import { hasReleases, loadRelease } from '../../../support/releases.ts'
+import { matchEveryField } from '../../../support/strict-journal.ts'
 import { useLedgers } from '../../credits/set-up.ts'
 import { AT_ONCE, DAY_MS, HOUR_MS, openSaas, START_MS, wait } from './saas.ts'
 import type { Options } from './saas.ts'
@@ -74,6 +75,16 @@ test('a price that is listed with 0 ends its own wait, and not that of another p
   await deploy({ ...ALL, mug: 7 }).resume()
   await expectState(3107)
   expect((await journal.listNewest?.({ flagged: true }, 10))?.entries).toMatchObject([{ operationId: 'event-sweep' }])
+})
+
+test('finds a waiting grant in a journal that compares every field of a filter', async () => {
+  const { buy, deliver, open, configure, expectState } = setUp()
+  await buy('pack:ada:1')
+  await deliver()
+
+  const { journal, ...options } = configure(ALL)
+  await open({ ...options, journal: matchEveryField(journal) }).resume({ dueOnly: true })
+  await expectState(500)
 })
 
 test('makes the waiting grants of every page in one run', { tags: 'full' }, async () => {
