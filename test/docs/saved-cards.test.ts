@@ -3,35 +3,45 @@ import type { StripePayments } from 'billonce/stripe'
 import { status } from 'billonce/testing'
 import { createStripe, TEST_CARDS } from 'billonce/testing/stripe'
 import type { Card, StripeOptions } from 'billonce/testing/stripe'
-import { expect, test } from 'vitest'
+import Stripe from 'stripe'
+import { expect, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { virtualTime } from '../support/world.ts'
+import { textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 import { Guide, joinBlocks } from './stripe-guide.ts'
 
 interface Renewals {
   readonly payments: StripePayments
+  runRenewals(report: (id: string, code: string) => Promise<void>): Promise<void>
   cancelRenewal(id: string): Promise<string>
   retryRenewal(orderId: string): Promise<string>
   getExitCode(): number
 }
 
 const PAGE = 'docs/saved-cards.md'
-const CODE = `
+const PRELUDE = `
   import { Hono } from 'hono'
   export const app = new Hono()
   export const getExitCode = () => process.exitCode ?? 0
   const getStripeCustomer = (request) => request.headers.get('cookie')
-  ${joinBlocks(PAGE, 'ts')}`
+`
+const CODE = PRELUDE + joinBlocks(PAGE, 'ts')
+const BLOCKED_ACCOUNT: Card = { refusal: { message: 'Your account cannot currently make live charges.' } }
+const DEBIT = 'pm_sepaDebit_insufficientFunds_de'
 const NO_FUNDS = 'pm_card_chargeDeclinedInsufficientFunds'
 
 virtualTime()
 
 /** Creates a gym in which each member owes 35 euros. A renewal's ID is its member's name. */
-async function openGym(cards: Record<string, string | Card>, options: StripeOptions = {}) {
+async function openGym(cards: Record<string, string | Card>, options: StripeOptions = {}, code = CODE) {
   const fake = createStripe(options)
-  const guide = await Guide.start<Renewals>({ database: await newDatabase(), fake, page: PAGE, code: CODE })
+  const guide = await Guide.start<Renewals>({ database: await newDatabase(), fake, page: PAGE, code })
+  // The journal is older than the rows, so it can tell that they are unpaid even if Stripe rejects the key.
+  await guide.run(guide.exports.payments.resume())
+  await guide.pass(DAY_MS)
+
   for (const [index, [id, card]] of Object.entries(cards).entries()) {
     const values = [id, `cus_${id}`, fake.saveCard(card, `cus_${id}`), new Date(Date.now() - HOUR_MS + index)]
     await guide.query('INSERT INTO renewals VALUES ($1, $2, $3, 3500, $4)', values)
@@ -60,6 +70,17 @@ async function openGym(cards: Record<string, string | Card>, options: StripeOpti
       await guide.runUntil(() => fake.ledger.requests.some(({ method, path }) => method === 'POST' && url.test(path)))
       await guide.restart()
     },
+    /** Kills a run just before it sends a report, and then runs the job twice. Returns those two exit codes. */
+    async crashAndRerun(pauseMs = 2 * HOUR_MS) {
+      await guide.pass(pauseMs)
+      const report = vi.fn<() => Promise<void>>(() => new Promise(() => {}))
+      void guide.exports.runRenewals(report)
+      await guide.runUntil(() => report.mock.calls.length > 0)
+      await guide.restart()
+
+      return [await this.runJob(), await this.runJob(2 * DAY_MS)]
+    },
+    loseDispute: (intentId: string) => fake.closeDispute(fake.dispute(intentId).id, 'lost'),
     async payOnPage(operationId: string, cookie: string, card: string) {
       const body = JSON.stringify({ operationId, amount: 3500, currency: 'eur', paymentMethod: fake.token(card) })
       const headers = { cookie, 'content-type': 'application/json', 'idempotency-key': crypto.randomUUID() }
@@ -71,12 +92,12 @@ async function openGym(cards: Record<string, string | Card>, options: StripeOpti
     getLastIntentId: () =>
       /pi_\w+/.exec(fake.ledger.requests.findLast(({ kind }) => kind === 'confirm')?.path ?? '')?.[0] ?? '',
     countConfirms: () => fake.ledger.requests.filter(({ kind }) => kind === 'confirm').length,
-    /** Checks the table, and that Stripe has charged exactly the rows that are paid. */
+    /** Checks the table, and that Stripe has charged exactly the rows that are paid or disputed. */
     async expectRows(...expected: string[]) {
       const rows = await guide.query('SELECT * FROM renewals ORDER BY id')
       expect(rows.map((row) => `${row['order_id']} ${row['status']}`)).toEqual(expected)
 
-      const paid = rows.filter((row) => row['status'] === 'paid')
+      const paid = rows.filter((row) => ['paid', 'disputed'].includes(row['status']))
       const charged = fake.ledger.charges.map(({ customer, amount }) => `${customer} ${amount}`)
       expect(charged.toSorted()).toEqual(paid.map((row) => `${row['customer']} ${row['paid_amount']}`))
     },
@@ -111,7 +132,7 @@ test('an outage leaves renewals due until a later run', async () => {
   gym.fake.faults.clear()
   expect(await gym.runJob(2 * DAY_MS)).toBe(0)
   await gym.expectRows('anna/1 paid', 'ben/1 failed')
-  expect(gym.reports).toEqual(['ben/1 is unpaid: insufficient_funds'])
+  expect(gym.reports).toEqual(['ben is unpaid: insufficient_funds'])
 })
 
 test('an invalid row does not stop the others', async () => {
@@ -165,7 +186,7 @@ test('a payment that fails days later is reported once, and not tried again', as
 test.for([false, true])('the customer authenticates on the page; support retries too: %s', async (isRetried) => {
   const gym = await openGym({ anna: { needsCheck: true } })
   await gym.runJob()
-  expect(gym.reports).toEqual(['anna/1 is unpaid: authentication_required'])
+  expect(gym.reports).toEqual(['anna is unpaid: authentication_required'])
   expect((await gym.payOnPage('anna/1', 'cus_ben', 'pm_card_visa')).ok).toBe(false)
 
   await gym.payOnPage('anna/1', 'cus_anna', 'pm_card_threeDSecure2Required')
@@ -237,7 +258,7 @@ test('support cannot retry in an outage, or once the customer has canceled', asy
   const gym = await openGym({ anna: NO_FUNDS })
   await gym.runJob()
   gym.fake.faults.add(status(503))
-  await expect(gym.retry('anna/1')).rejects.toThrow('cancel')
+  await expect(gym.retry('anna/1')).rejects.toThrow('No clear response')
   await expect(gym.cancel('anna')).rejects.toThrow('cancel')
 
   gym.fake.faults.clear()
@@ -246,4 +267,253 @@ test('support cannot retry in an outage, or once the customer has canceled', asy
   expect(await gym.retry('anna/1')).toBe('not-retryable')
   await gym.expectRows('anna/1 canceled')
   expect(gym.countConfirms()).toBe(1)
+})
+
+test.for([true, false])('a retry leaves a debit from the page alone; cancelable: %s', async (cancelsDebits) => {
+  const gym = await openGym({ anna: NO_FUNDS }, { cancelsDebits })
+  await gym.runJob()
+  await gym.payOnPage('anna/1', 'cus_anna', DEBIT)
+  expect(await gym.retry('anna/1')).toBe('processing')
+  await gym.runJob()
+
+  gym.fake.settle(gym.getLastIntentId(), 'succeeded')
+  await gym.runJob(3 * DAY_MS)
+  await gym.expectRows('anna/1 paid')
+  expect(gym.countConfirms()).toBe(2)
+})
+
+test.for([
+  { cancelsDebits: false, result: 'processing', row: 'anna/1 paid' },
+  { cancelsDebits: true, result: 'due', row: 'anna/2 paid' },
+])('a debit submitted between find and cancel ends as $row', async ({ cancelsDebits, result, row }) => {
+  const card = { ...TEST_CARDS[NO_FUNDS] }
+  const gym = await openGym({ anna: card }, { cancelsDebits })
+  await gym.runJob()
+  delete card.decline
+
+  const { payments } = gym.guide.exports
+  const staleAnswer = await gym.guide.run(payments.find('anna/1'))
+  await gym.payOnPage('anna/1', 'cus_anna', DEBIT)
+  vi.spyOn(payments, 'find').mockResolvedValueOnce(staleAnswer)
+  expect(await gym.retry('anna/1')).toBe(result)
+
+  gym.fake.settle(gym.getLastIntentId(), 'succeeded')
+  await gym.runJob(3 * DAY_MS)
+  await gym.expectRows(row)
+})
+
+test('a retry cancels an abandoned 3-D Secure', async () => {
+  const gym = await openGym({ anna: NO_FUNDS })
+  await gym.runJob()
+  await gym.payOnPage('anna/1', 'cus_anna', 'pm_card_threeDSecure2Required')
+
+  expect(await gym.retry('anna/1')).toBe('due')
+  expect(gym.fake.intent(gym.getLastIntentId()).status).toBe('canceled')
+})
+
+test('a failed debit from the page is reported once, even with the same code as the card', async () => {
+  const gym = await openGym({ anna: NO_FUNDS })
+  await gym.runJob()
+  await gym.payOnPage('anna/1', 'cus_anna', DEBIT)
+  gym.fake.settle(gym.getLastIntentId())
+
+  expect(await gym.crashAndRerun(3 * DAY_MS)).toEqual([0, 0])
+  expect(gym.reports).toEqual(['anna is unpaid: insufficient_funds', 'anna is unpaid: insufficient_funds'])
+  expect(gym.countConfirms()).toBe(2)
+  expect(await gym.retry('anna/1')).toBe('due')
+})
+
+test('a lost dispute is reported once with the listed permissions, even if the customer has left', async () => {
+  const reads = ['event', 'dispute', 'charge', 'invoice', 'subscription'].map((resource) => `${resource}_read`)
+  const gym = await openGym({ anna: DEBIT }, { restrictedKeys: { sk_test_1: ['payment_intent_write', ...reads] } })
+  await gym.runJob()
+  gym.fake.settle(gym.getLastIntentId(), 'succeeded')
+  expect(await gym.cancel('anna')).toBe('paid')
+  gym.loseDispute(gym.getLastIntentId())
+
+  expect(await gym.crashAndRerun()).toEqual([0, 0])
+  await gym.expectRows('anna/1 disputed')
+  expect(gym.reports).toEqual(['anna is unpaid: disputed'])
+  expect(gym.guide.errors).toEqual([])
+})
+
+test('a debit that is paid and taken back between two runs is reported once, also after a lost journal', async () => {
+  const since = new Date()
+  const gym = await openGym({ anna: DEBIT })
+  await gym.runJob()
+  gym.fake.settle(gym.getLastIntentId(), 'succeeded')
+  gym.loseDispute(gym.getLastIntentId())
+  await gym.runJob(2 * HOUR_MS)
+  expect(gym.reports).toEqual(['anna is unpaid: disputed'])
+  expect(await gym.retry('anna/1')).toBe('not-retryable')
+
+  await gym.guide.query('DROP SCHEMA billonce CASCADE')
+  await gym.guide.run(gym.guide.exports.payments.restore({ since }))
+  await gym.runJob()
+  await gym.expectRows('anna/1 disputed')
+  expect(gym.reports).toHaveLength(1)
+})
+
+test('an open dispute, a won dispute and a refund are not reported', async () => {
+  const gym = await openGym({ anna: {} })
+  await gym.runJob()
+  const dispute = gym.fake.dispute(gym.getLastIntentId())
+  await gym.runJob(2 * HOUR_MS)
+  gym.fake.closeDispute(dispute.id, 'won')
+  gym.fake.refund(gym.getLastIntentId())
+  await gym.runJob(2 * HOUR_MS)
+
+  await gym.expectRows('anna/1 paid')
+  expect(gym.reports).toEqual([])
+})
+
+test('the lost dispute of a second payment is not reported', async () => {
+  const gym = await openGym({ anna: {} })
+  await gym.runJob()
+  const { amount, currency, metadata } = gym.fake.intent(gym.getLastIntentId())
+  const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(gym.fake.fetch) })
+  const card = { customer: 'cus_anna', payment_method: gym.fake.saveCard({}, 'cus_anna'), off_session: true }
+  const second = await gym.guide.run(
+    stripe.paymentIntents.create({ amount, currency, metadata, ...card, confirm: true }),
+  )
+  gym.loseDispute(second.id)
+  await gym.runJob(2 * HOUR_MS)
+
+  expect(await gym.guide.query('SELECT status FROM renewals')).toEqual([{ status: 'paid' }])
+  expect(gym.reports).toEqual([])
+})
+
+test('an expired key leaves rows due, and each is reported once', async () => {
+  const gym = await openGym({ anna: {}, ben: NO_FUNDS })
+  gym.fake.faults.add(status(401))
+  expect(await gym.crashAndRerun()).toEqual([1, 1])
+  await gym.expectRows('anna/1 due', 'ben/1 due')
+  expect(gym.reports.splice(0).toSorted()).toEqual(['anna is unpaid: not-possible', 'ben is unpaid: not-possible'])
+
+  gym.fake.faults.clear()
+  expect(await gym.runJob()).toBe(0)
+  await gym.expectRows('anna/1 paid', 'ben/1 failed')
+  expect(gym.reports).toEqual(['ben is unpaid: insufficient_funds'])
+})
+
+test('with an expired key, an older row fails the run without a report', async () => {
+  const gym = await openGym({ anna: {} })
+  gym.fake.faults.add(status(401))
+  expect(await gym.runJob(DAY_MS)).toBe(1)
+
+  gym.fake.faults.clear()
+  await gym.runJob()
+  await gym.expectRows('anna/1 paid')
+  expect(gym.reports).toEqual([])
+})
+
+test('a row is charged within a day after the account is fixed', async () => {
+  const card = { ...BLOCKED_ACCOUNT }
+  const gym = await openGym({ anna: card })
+  await gym.runJob()
+  delete card.refusal
+
+  expect([await gym.runJob(), await gym.runJob(DAY_MS)]).toEqual([1, 0])
+  await gym.expectRows('anna/1 paid')
+})
+
+test('an amount below the minimum fails every run until it is fixed or canceled', async () => {
+  const gym = await openGym({ anna: {}, ben: {}, cem: {} })
+  await gym.guide.query("UPDATE renewals SET amount = 10 WHERE id <> 'cem'")
+  expect(await gym.crashAndRerun()).toEqual([1, 1])
+  await gym.expectRows('anna/1 due', 'ben/1 due', 'cem/1 paid')
+
+  await gym.guide.query("UPDATE renewals SET amount = 3500 WHERE id = 'anna'")
+  await gym.cancel('ben')
+  expect(await gym.runJob()).toBe(0)
+  await gym.expectRows('anna/1 paid', 'ben/1 canceled', 'cem/1 paid')
+  expect(gym.reports.toSorted()).toEqual(['anna is unpaid: not-possible', 'ben is unpaid: not-possible'])
+})
+
+test('a row also stays due if not-possible reaches onFailed', async () => {
+  const gym = await openGym({ anna: BLOCKED_ACCOUNT })
+  await gym.killJobAfter(/confirm$/)
+  await gym.guide.pass(5 * MINUTE_MS)
+  await gym.guide.run(gym.guide.exports.payments.resume())
+
+  expect(await gym.crashAndRerun()).toEqual([1, 1])
+  await gym.expectRows('anna/1 due')
+  expect(gym.reports).toEqual(['anna is unpaid: not-possible'])
+})
+
+test('a slow report does not hide a newer failure from an overlapping run', async () => {
+  const gym = await openGym({ anna: NO_FUNDS })
+  gym.fake.faults.add(status(401))
+  const { exports } = gym.guide
+  await gym.guide.run(
+    exports.runRenewals(async () => {
+      gym.fake.faults.clear()
+      await exports.runRenewals(() => Promise.reject(new Error('The mail server is down.')))
+    }),
+  )
+  await gym.runJob()
+
+  expect(gym.reports).toEqual(['anna is unpaid: insufficient_funds'])
+})
+
+test('the link in the first email still works after a retry, and only for its customer', async () => {
+  const gym = await openGym({ anna: NO_FUNDS })
+  await gym.runJob()
+  const url = `/renewal-orders/${gym.reports[0]?.split(' ')[0]}`
+  await gym.retry('anna/1')
+  await gym.runJob()
+
+  expect(await gym.guide.visit('cus_ben', 'GET', url)).toBe('404 Not Found')
+  expect(JSON.parse(await gym.guide.visit('cus_anna', 'GET', url))).toEqual({ order: 'anna/2', amount: 3500 })
+  await gym.payOnPage('anna/2', 'cus_anna', 'pm_card_visa')
+  await gym.runJob()
+  await gym.expectRows('anna/2 paid')
+  expect(gym.fake.intent(gym.getLastIntentId()).setup_future_usage).toBeNull()
+})
+
+test.for([true, false])('the page keeps the transfer, fee and metadata if order returns them: %s', async (isKept) => {
+  const stripe = { transfer_data: { destination: 'acct_1' }, application_fee_amount: 350, metadata: { gym: 'north' } }
+  const addStripe = `$& stripe: ${JSON.stringify(stripe)},`
+  const gym = await openGym({ anna: NO_FUNDS }, {}, CODE.replace(isKept ? /'eur',/g : /'eur',/, addStripe))
+  const fetch = vi.spyOn(gym.fake, 'fetch')
+  await gym.runJob()
+  await gym.payOnPage('anna/1', 'cus_anna', 'pm_card_visa')
+  await gym.runJob()
+
+  await gym.expectRows('anna/1 paid')
+  const create = fetch.mock.calls.findLast(([url]) => typeof url === 'string' && url.endsWith('/payment_intents'))
+  const body = await new Response(create?.[1]?.body).text()
+  for (const part of ['acct_1', 'application_fee_amount', 'north']) expect(body.includes(part), part).toBe(isKept)
+})
+
+test('charge cannot send a mandate', async () => {
+  const gym = await openGym({ anna: {} }, {}, CODE.replace("'eur',", "$& stripe: { mandate: 'mandate_1' },"))
+
+  expect(await gym.runJob()).toBe(1)
+  expect(gym.countConfirms()).toBe(0)
+})
+
+test('the upgrade script collects rows that failed as not-possible, and finds an old dispute', async () => {
+  const oldCode = PRELUDE + textOf('test/docs/given/renewals-0.12.0.txt')
+  const gym = await openGym({ anna: {}, ben: {}, cem: NO_FUNDS, dora: {} }, {}, oldCode)
+  await gym.guide.query("UPDATE renewals SET due_at = now() + interval '8 minutes' WHERE id IN ('anna', 'ben')")
+  await gym.runJob()
+  gym.loseDispute(gym.getLastIntentId())
+  gym.fake.faults.add(status(401))
+  expect(await gym.runJob()).toBe(0)
+  await gym.expectRows('anna/1 failed', 'ben/1 failed', 'cem/1 failed', 'dora/1 paid')
+
+  gym.fake.faults.clear()
+  gym.reports.length = 0
+  await gym.guide.pass(40 * DAY_MS)
+  await gym.cancel('ben')
+  for (let runs = 0; runs < 2; runs += 1) {
+    await gym.guide.restart(CODE)
+    await gym.guide.run(runBlock('docs/upgrading.md', 'retryRenewal', gym.guide.exports, 'undefined'))
+    await gym.guide.restart(CODE)
+    expect(await gym.runJob()).toBe(0)
+  }
+
+  await gym.expectRows('anna/2 paid', 'ben/1 canceled', 'cem/1 failed', 'dora/1 disputed')
+  expect(gym.reports).toEqual(['dora is unpaid: disputed'])
 })
