@@ -6,7 +6,7 @@ import { mustBe } from '../core/errors.ts'
 import { throwUnexplainedConflict } from '../core/journal/journal.ts'
 import type { JournalStore } from '../core/journal/store.ts'
 import { isCheckoutTry } from '../core/model/checkout-try.ts'
-import { FINAL_STATES, OPEN_STATES } from '../core/model/entry.ts'
+import { FINAL_STATES, findUnprovenRejectionCode, OPEN_STATES } from '../core/model/entry.ts'
 import type { Acknowledgment, JournalEntry } from '../core/model/entry.ts'
 import { readName } from '../core/model/identifiers.ts'
 import { MINUTE_MS } from '../core/model/time.ts'
@@ -34,6 +34,11 @@ export interface EntryAlert extends Problem, Amounts {
   readonly subject: string | null
   readonly operationId: string
   readonly revision: number
+  /**
+   * With `undelivered` and `unknown`: the server's error code from the latest rejected attempt. Another attempt may have
+   * succeeded. The code of a final rejection is in `detail`.
+   */
+  readonly code?: string
   /** Set if this journal has never sent the write. Another device or a lost journal may have. */
   readonly neverSent?: true
   /** @internal For the command line, which must not advise billing a shopper's try. */
@@ -256,6 +261,7 @@ function toEntryAlert(
 ): EntryAlert {
   const { key, endpoint, scope, kind, subject, operationId, revision } = entry
   const isRetryReason = RETRY_REASONS.some((reason) => reason === problem.reason)
+  const code = findUnprovenRejectionCode(entry)
   return {
     ...problem,
     key,
@@ -266,6 +272,7 @@ function toEntryAlert(
     operationId,
     revision,
     ...readAmounts(entry),
+    ...(code && { code }),
     ...(isNeverSent(entry) && { neverSent: true }),
     ...(isCheckoutTry(entry) && { isCheckoutTry: true }),
     ...(isRetryReason && { retryObstacles: listRetryObstacles(entry, revisions, nowMs) }),

@@ -245,7 +245,8 @@ function formatAttempts(entry: JournalEntry, out: Output): string | undefined {
       { head: 'RESULT', value: (attempt) => attempt.result ?? 'running' },
       {
         head: 'WHY',
-        value: (attempt) => [attempt.why, attempt.networkCode].filter((word) => word !== undefined).join(', '),
+        value: (attempt) =>
+          [attempt.why, attempt.networkCode, attempt.code].filter((word) => word !== undefined).join(', '),
         hideIfEmpty: true,
       },
       {

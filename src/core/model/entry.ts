@@ -70,6 +70,8 @@ export interface Attempt extends ResponseFacts {
   readonly result?: AttemptResult
   /** Details of the result, such as `timeout` or `rate-limited`. */
   readonly why?: string
+  /** With `refused-unproven`: the server's error code, such as `sold_out`, truncated to 100 characters. */
+  readonly code?: string
   /** How long the entry had failed and been rejected when this attempt began. Set if earlier attempts were dropped. */
   readonly before?: { readonly failingMs: number; readonly rejectedMs: number }
 }
@@ -390,6 +392,15 @@ export function isCertainlyNotDone(attempt: Attempt): boolean {
 export function isInDoubt(entry: JournalEntry, exceptAttempt?: number): boolean {
   if (entry.mayPredateJournal || entry.droppedInDoubt > 0) return true
   return entry.attempts.some((attempt) => attempt.number !== exceptAttempt && !isCertainlyNotDone(attempt))
+}
+
+/**
+ * The error code of the latest rejection of an entry whose outcome is still unknown. Later attempts that were not rejected
+ * are skipped, because a phone that loses its network would otherwise hide the cause from support.
+ */
+export function findUnprovenRejectionCode({ state, attempts }: JournalEntry): string | undefined {
+  if (state !== 'sending' && state !== 'unknown') return undefined
+  return attempts.findLast(({ result }) => result === 'refused-unproven')?.code
 }
 
 /**

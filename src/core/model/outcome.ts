@@ -4,7 +4,7 @@
  */
 import { describeOperation, NotSucceededError, UnreachableError } from '../errors.ts'
 import { CONFIRM_REJECTION, explainUnsent } from './advice.ts'
-import { isDeliverable } from './entry.ts'
+import { findUnprovenRejectionCode, isDeliverable } from './entry.ts'
 import type { Contradiction, JournalEntry, PendingReason, SendingReason, UnknownReason } from './entry.ts'
 import { isJsonObject } from './json.ts'
 import type { JsonValue } from './json.ts'
@@ -136,6 +136,11 @@ export interface UnknownContinues extends OutcomeBase {
    * - Any reason of a `deferred` outcome: an earlier attempt may have succeeded, and the next one has to wait.
    */
   readonly reason: SendingReason
+  /**
+   * The server's error code from the latest rejected attempt, such as `sold_out`, truncated to 100 characters. That
+   * rejection is not final, because another attempt may have succeeded.
+   */
+  readonly code?: string
   /** Milliseconds until it will be tried again. */
   readonly retryAfterMs?: number
   /** A likely cause, for the developer, if the failed attempts suggest one. */
@@ -153,6 +158,11 @@ export interface UnknownEnded<R extends Receipt = Receipt> extends OutcomeBase {
    * outcomes says what to do for each reason.
    */
   readonly reason: UnknownReason
+  /**
+   * The server's error code from the latest rejected attempt, such as `sold_out`, truncated to 100 characters. That
+   * rejection is not final, because another attempt may have succeeded.
+   */
+  readonly code?: string
   /** With `receipt-differs`: the mismatched receipt. Its `reply` is the body of the response. */
   readonly receipt?: R
   /** For the developer: why a response does not count as a success, or how to bill a write that was never sent. */
@@ -167,6 +177,8 @@ export interface Contradicted<R extends Receipt = Receipt> extends OutcomeBase {
   readonly delivery: 'ended'
   /** `contradicted`: two results disagree. Compare `settled` with `contradiction`. */
   readonly reason: 'contradicted'
+  /** Never set: a rejection and its code are in `settled` or `contradiction`. */
+  readonly code?: never
   /** The state of the entry, with its receipt or rejection. */
   readonly settled:
     | {
@@ -216,6 +228,7 @@ export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome
   const base = toOutcomeBase(entry, context)
   const cause = isDeliverable(entry) ? context.hint : (explainReceipt(entry) ?? explainUnsent(entry, context.nowMs))
   const hint = cause === undefined ? {} : { hint: cause }
+  const code = findUnprovenRejectionCode(entry)
 
   // With conflicting results, the stored state may be wrong, so the caller must not act on it.
   const { contradiction } = entry
@@ -260,6 +273,7 @@ export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome
         status: 'unknown',
         delivery: 'continues',
         reason: entry.reason,
+        ...(code && { code }),
         ...toRetryAfter(entry.nextAttemptAtMs, context.nowMs),
         ...hint,
       }
@@ -269,6 +283,7 @@ export function toOutcome(entry: JournalEntry, context: OutcomeContext): Outcome
         status: 'unknown',
         delivery: 'ended',
         reason: entry.reason,
+        ...(code && { code }),
         ...(entry.receipt ? { receipt: entry.receipt } : {}),
         ...hint,
       }

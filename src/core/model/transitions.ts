@@ -671,9 +671,12 @@ function applyRejection(
 
   // A caller who gets `rejected` although an earlier attempt has succeeded would charge again.
   const isProven = rejection.behindKey || !isInDoubt(entry, event.attempt)
-  const noted = endAttempt(entry, event, { result: isProven ? 'refused' : 'refused-unproven' }, nowMs)
-  if (!isProven) return setReason(noted, 'refused-unproven')
+  if (!isProven) {
+    const end = { result: 'refused-unproven', ...toAttemptCode(rejection) } as const
+    return setReason(endAttempt(entry, event, end, nowMs), 'refused-unproven')
+  }
 
+  const noted = endAttempt(entry, event, { result: 'refused' }, nowMs)
   const contradictsSuccess = noted.state === 'succeeded' && rejection.behindKey && !rejection.ofOneTry
   if (contradictsSuccess) {
     return addContradiction(noted, event, { word: 'refused', receipt: null, rejection }, nowMs)
@@ -684,6 +687,17 @@ function applyRejection(
   return canBeRejected
     ? { ...withUnseen(getEntryBase(noted)), state: 'rejected', rejection, settledAtMs: nowMs }
     : noted
+}
+
+/** Every retry stores the code again, and some servers put a whole message there. */
+const MAX_CODE_LENGTH = 100
+
+function toAttemptCode({ code }: Rejection): Pick<Attempt, 'code'> {
+  // A dialect in plain JavaScript may pass on whatever the server sent.
+  if (typeof code !== 'string') return {}
+
+  // Do not end in half a surrogate pair, which PostgreSQL's `jsonb` would reject in an uploaded alert.
+  return { code: code.slice(0, MAX_CODE_LENGTH).replace(/[\uD800-\uDBFF]$/, '') }
 }
 
 /** Records the first result that contradicts the entry's state. The state itself does not change. */
@@ -707,7 +721,7 @@ function endAttempt(
     readonly timing: Timing
     readonly claim: Claim | null
   },
-  end: { readonly result: AttemptResult; readonly why?: string },
+  end: { readonly result: AttemptResult; readonly why?: string; readonly code?: string },
   nowMs: number,
 ): JournalEntry {
   const attempts = entry.attempts.map((attempt) => {
