@@ -76,6 +76,12 @@ export type RetryObstacle =
 /** The alerts that a retry can end. */
 export const RETRY_REASONS = ['expired', 'rejected', 'unknown'] as const
 
+/**
+ * How long to wait before alerting on a fresh rejection. A rejection is stored first, and a second write records that
+ * the caller has received it. Without the wait, a scan between the two writes would raise a false alert.
+ */
+export const SEEN_WITHIN_MS = 1000
+
 /** The `detail` of a `callback-due` alert about a handler of the client. */
 const HANDLER_DETAIL = 'onSettled'
 

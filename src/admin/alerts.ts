@@ -19,11 +19,12 @@ import {
   listProblems,
   listRetryObstacles,
   RETRY_REASONS,
+  SEEN_WITHIN_MS,
 } from './alert-rules.ts'
 import type { Problem, RetryObstacle } from './alert-rules.ts'
 import { readAmounts } from './amounts.ts'
 import type { Amounts } from '../core/model/amounts.ts'
-import { getStore, readRevisions, scanPages, scanUnhandled, skipIfUnreadable } from './source.ts'
+import { getStore, notifyClient, readRevisions, scanPages, scanUnhandled, skipIfUnreadable } from './source.ts'
 
 /** An operation, order or refund that needs a person. */
 export interface EntryAlert extends Problem, Amounts {
@@ -86,11 +87,6 @@ export interface AlertOptions {
 }
 
 const DEFAULT_OLDER_THAN_MS = 30 * MINUTE_MS
-/**
- * How long to wait before alerting on a fresh rejection. A rejection is stored first, and a second write records that
- * the caller has received it. Without the wait, a scan between the two writes would raise a false alert.
- */
-const SEEN_WITHIN_MS = 1000
 
 /**
  * Lists everything that needs manual action, in all scopes and endpoints of a journal. An alert stays until its cause
@@ -201,7 +197,12 @@ export const acknowledgeAlert: {
     if (entry.notes?.acknowledged?.some(isSame)) return true
     const revisions = await readRevisions(store, entry).catch(skipIfUnreadable)
     if (!listProblems(entry, revisions).some(isSame)) return false
-    if (await store.replace(addAcknowledgment(entry, { ...record, atMs }))) return true
+
+    const acknowledged = addAcknowledgment(entry, { ...record, atMs })
+    if (await store.replace(acknowledged)) {
+      notifyClient(source, entry, acknowledged)
+      return true
+    }
     lostVersion = entry.version
   }
 }

@@ -49,6 +49,19 @@ function isStore(source: object): source is JournalStore {
   return typeof (source as Partial<JournalStore> | undefined)?.listDeliverable === 'function'
 }
 
+/** Reports a change that was written directly to the store, if `source` is or has the entry's client. */
+export function notifyClient(
+  source: BillingClient | Tenants | JournalStore,
+  before: JournalEntry,
+  after: JournalEntry,
+): void {
+  if (isStore(source)) return
+
+  const { journal } = readSource(source).forScope(after.scope)
+  const { endpoint, scope } = journal.place
+  if (endpoint === after.endpoint && scope === after.scope) journal.emitChange(before, after)
+}
+
 /** @throws {NotFoundError} the client's scope and endpoint have no such entry */
 export async function requireEntry(journal: Journal, ref: OperationRef): Promise<JournalEntry> {
   const entry = await findEntry(journal, readRef(ref))

@@ -15,8 +15,7 @@ import type { BillingEvent } from '../core/events.ts'
 import { isOpenState } from '../core/model/entry.ts'
 import type { Outcome, Queued } from '../core/model/outcome.ts'
 import type { Receipt } from '../core/model/verdict.ts'
-import { wakeListeners } from '../core/wake.ts'
-import { isPageHidden, isSameState } from './store.ts'
+import { isPageHidden, isSameState, POLL_INTERVAL_MS, watchPage } from './store.ts'
 
 /**
  * An error from a call or from reading the journal. Use `code` to tell the errors apart. An error without a `code`
@@ -59,8 +58,6 @@ export interface OperationIdentity {
   readonly subjectField: string | undefined
 }
 
-/** How often the journal is polled while the page is visible and displays an unfinished operation. */
-const POLL_INTERVAL_MS = 2_000
 const LIST_DEBOUNCE_MS = 50
 /** Beyond this size, the least recently used operations are evicted, unless they are mounted or running. */
 const MAX_CACHED_OPERATIONS = 200
@@ -380,18 +377,10 @@ export class OperationCache {
       if (!CHANGE_EVENTS.has(event.type) || !('key' in event) || event.key === undefined) return
       for (const query of this.#mounted) if (query.isAffectedBy(event as ChangeEvent)) query.refresh()
     })
-    const page: Document | undefined = globalThis.document
-    const setListeners = (method: 'addEventListener' | 'removeEventListener'): void => {
-      page?.[method]('visibilitychange', refreshAll)
-      // Refresh on focus, because another window may have changed the journal.
-      for (const type of ['pageshow', 'focus']) page?.defaultView?.[method](type, refreshAll)
-    }
-    setListeners('addEventListener')
-    wakeListeners.add(refreshAll)
+    const stopWatchingPage = watchPage(refreshAll)
     return () => {
       stopEvents()
-      setListeners('removeEventListener')
-      wakeListeners.delete(refreshAll)
+      stopWatchingPage()
     }
   }
 }

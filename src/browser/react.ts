@@ -154,6 +154,9 @@ export interface OpenOperationsFilter {
 /**
  * Returns the unfinished operations of the client's scope and endpoint, oldest first, and keeps the list up to date.
  *
+ * Choose it if you need the full entries in certain states. To show users what is waiting in an offline app, choose
+ * `createWaitingStore` from `billonce/browser`, which also finds the writes that need a sign-in or support.
+ *
  * Changes by other tabs or processes appear when the page regains focus, and within 2 seconds while the page is visible
  * and the list has an open entry. During server rendering the list is empty. Final entries that are contradicted are not
  * included; list them with `listEntries(client, { contradicted: true })` from `billonce/admin`.

@@ -48,6 +48,9 @@ export interface WriteObserver {
   ): ((isWritten: boolean) => void) | undefined
 }
 
+/** Gets the previous and the new version of an entry that a client has stored. It must not throw. */
+export type ChangeListener = (before: JournalEntry | undefined, after: JournalEntry) => void
+
 /** Context for the error of a failed store call. The fields are read at the time of the failure. */
 export interface StepDetails {
   readonly sentByThisCall?: boolean
@@ -84,6 +87,8 @@ export class Journal {
   readonly place: JournalSettings['place']
   readonly clock: Clock
   readonly closing: AbortSignal
+  /** Unlike the listeners of `events`, these get whole entries, and also the changes that have no event. */
+  readonly changeListeners: Set<ChangeListener> = new Set()
   observer: WriteObserver | undefined
   readonly #clientId = nextClientId()
   /** How long the last successful store call took. */
@@ -410,6 +415,7 @@ export class Journal {
 
   /** Emits the events for the change from one stored version of an entry to the next. */
   emitChange(before: JournalEntry | undefined, after: JournalEntry): void {
+    for (const listener of this.changeListeners) listener(before, after)
     if (this.events.isIdle) return
 
     if (before?.state !== after.state) {

@@ -1,0 +1,147 @@
+/** The waiting writes in memory. It merges this client's changes with what reader.ts finds, and does no I/O. */
+import { SEEN_WITHIN_MS } from '../../admin/alert-rules.ts'
+import { isFinal } from '../../core/model/entry.ts'
+import type { JournalEntry } from '../../core/model/entry.ts'
+import { toSentRequest } from '../../core/model/sent-request.ts'
+import type { SentRequest } from '../../core/model/sent-request.ts'
+import type { Clock } from '../../core/runtime.ts'
+import { decideStatus, findAuthResult } from './status.ts'
+import type { AuthResult, EntryStatus, WaitingStatus } from './status.ts'
+
+/** A write that is not booked yet. It is the same object until one of its fields changes. */
+export interface WaitingWrite {
+  /** The idempotency key. It is unique in the list, and safe to give to support. */
+  readonly key: string
+  /** The kind of write: `charge`, `usage`, `credits`, or that of a custom write. */
+  readonly kind: string
+  /** The `operationId` that you passed. */
+  readonly operationId: string
+  /** When the write was first stored, as a Unix time in milliseconds. */
+  readonly createdAtMs: number
+  /** The stored request. Its `body` has the amount or quantity to display. */
+  readonly request: SentRequest
+  /** Why the write is still listed. */
+  readonly status: WaitingStatus
+}
+
+export interface Row {
+  readonly entry: JournalEntry
+  /** While a recheck is pending, this is the previous status. That is `unlisted` for an entry that is new to the list. */
+  readonly status: EntryStatus
+  /** When to read the entry again, to confirm that it is stuck. In monotonic time, and `Infinity` if there is no need. */
+  recheckAtMs: number
+  /** What `toWrites` last returned for this row. */
+  write: WaitingWrite | undefined
+}
+
+export class WaitingList {
+  /** By idempotency key. */
+  readonly rows: Map<string, Row> = new Map()
+  readonly #clock: Clock
+  /** The latest result of any write. Only that counts, because a backlog keeps its old reasons after a sign-in. */
+  #auth: AuthResult = { isSignedOut: false, atMs: 0 }
+  /** The running read may return outdated versions of these entries. */
+  readonly #changedDuringRead = new Set<string>()
+  #readBeganAtMs = 0
+
+  constructor(clock: Clock) {
+    this.#clock = clock
+  }
+
+  get isSignedOut(): boolean {
+    return this.#auth.isSignedOut
+  }
+
+  /** Applies a version that this client has just stored. That takes no read, so it does not slow down a backlog. */
+  applyOwnChange(before: JournalEntry | undefined, entry: JournalEntry): void {
+    this.#changedDuringRead.add(entry.key)
+
+    const auth = findAuthResult(entry)
+    const previous = before && findAuthResult(before)
+    if (auth && (auth.atMs !== previous?.atMs || auth.isSignedOut !== previous.isSignedOut)) this.#auth = auth
+
+    // A new revision ends the alerts of earlier ones.
+    if (!before && entry.revision > 1) {
+      for (const row of this.rows.values()) if (row.entry.operationId === entry.operationId) row.recheckAtMs = 0
+    }
+
+    // Whether a final entry has an alert also depends on its revisions, which only a read can tell.
+    const status = decideStatus(entry)
+    if (status === 'stuck' && isFinal(entry)) this.#awaitRecheck(entry)
+    else this.#set(entry, status)
+  }
+
+  /** Call this before each read whose results go to `applyRead` or `applyMissing`. Reads must not overlap. */
+  beginRead(): void {
+    this.#changedDuringRead.clear()
+    this.#readBeganAtMs = this.#clock.monotonicMs()
+  }
+
+  applyRead(entry: JournalEntry, status: EntryStatus): void {
+    if (this.#changedDuringRead.has(entry.key)) return
+
+    const row = this.rows.get(entry.key)
+    if (entry.version !== row?.entry.version) this.#mergeAuth(findAuthResult(entry))
+
+    if (status === 'stuck' && this.#mayStillReachCaller(entry, row)) this.#awaitRecheck(entry)
+    else this.#set(entry, status)
+  }
+
+  applyMissing(key: string): void {
+    if (!this.#changedDuringRead.has(key)) this.rows.delete(key)
+  }
+
+  /** Returns the writes to display, oldest first. */
+  toWrites(): WaitingWrite[] {
+    const writes: WaitingWrite[] = []
+
+    for (const row of this.rows.values()) {
+      const status = row.status === 'saved' && this.isSignedOut ? 'needs-sign-in' : row.status
+      if (status === 'unlisted') continue
+
+      const { key, kind, operationId, namedAtMs: createdAtMs } = row.entry
+      if (row.write?.status !== status || row.write.createdAtMs !== createdAtMs)
+        row.write = { key, kind, operationId, createdAtMs, request: toSentRequest(row.entry), status }
+      writes.push(row.write)
+    }
+
+    return writes.sort((a, b) => a.createdAtMs - b.createdAtMs)
+  }
+
+  /** Whether the running read came so soon after a rejection that its caller may yet mark it as seen. */
+  #mayStillReachCaller(entry: JournalEntry, row: Row | undefined): boolean {
+    if (entry.state !== 'rejected' || row?.status === 'stuck') return false
+
+    // Use the monotonic clock once there is a row, so that a clock that was set back cannot prolong the wait.
+    if (row) return this.#readBeganAtMs < row.recheckAtMs
+
+    const readDurationMs = this.#clock.monotonicMs() - this.#readBeganAtMs
+    return this.#clock.nowMs() - readDurationMs < entry.settledAtMs + SEEN_WITHIN_MS
+  }
+
+  /** Keeps the entry's previous status until another read confirms that it is stuck. */
+  #awaitRecheck(entry: JournalEntry): void {
+    const row = this.rows.get(entry.key)
+    const atMs = this.#clock.monotonicMs() + (entry.state === 'rejected' ? SEEN_WITHIN_MS : 0)
+    this.#set(entry, row?.status ?? 'unlisted', Math.min(atMs, row?.recheckAtMs ?? Infinity))
+  }
+
+  #set(entry: JournalEntry, status: EntryStatus, recheckAtMs = Infinity): void {
+    const row = this.rows.get(entry.key)
+    // The body of a usage batch grows until it is sent.
+    const write = row?.entry.request.body === entry.request.body ? row.write : undefined
+
+    if (status === 'unlisted' && recheckAtMs === Infinity) this.rows.delete(entry.key)
+    else this.rows.set(entry.key, { entry, status, recheckAtMs, write })
+  }
+
+  /** Keeps the later of two results. A time in the future is from before the clock was set back. */
+  #mergeAuth(found: AuthResult | undefined): void {
+    const nowMs = this.#clock.nowMs()
+
+    // A success from the future would hide every sign-out until the clock has caught up.
+    const isLater = found && found.atMs > this.#auth.atMs && (found.isSignedOut || found.atMs <= nowMs)
+    const { isSignedOut, atMs } = isLater ? found : this.#auth
+    this.#auth = { isSignedOut, atMs: Math.min(atMs, nowMs) }
+  }
+}

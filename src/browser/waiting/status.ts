@@ -1,0 +1,55 @@
+/** What a journal entry means for the list of waiting writes. These are pure functions. */
+import { findProblem } from '../../admin/alert-rules.ts'
+import { isDeliverable } from '../../core/model/entry.ts'
+import type { JournalEntry } from '../../core/model/entry.ts'
+
+/**
+ * Why a write is still listed. Whatever the status, the user must not enter it again.
+ *
+ * - `saved`: delivery continues. The write may have arrived already.
+ * - `needs-sign-in`: replaces every `saved` once any write has found no credentials or those of another user, or was
+ *   unauthorized twice in a row. That lasts until a write succeeds.
+ * - `accepted`: the server has the write, and is completing it.
+ * - `stuck`: delivery has ended with an alert, and the write is listed until that alert ends. Or delivery continues,
+ *   but the server has rejected a retry while an earlier attempt may have succeeded (`refused-unproven`).
+ */
+export type WaitingStatus = 'saved' | 'needs-sign-in' | 'accepted' | 'stuck'
+
+/** The status of one entry by itself. `needs-sign-in` depends on the other entries too. */
+export type EntryStatus = 'saved' | 'accepted' | 'stuck' | 'unlisted'
+
+/** @param revisions all revisions of the operation. They can only turn a final entry's `stuck` into `unlisted` */
+export function decideStatus(entry: JournalEntry, revisions: readonly JournalEntry[] = []): EntryStatus {
+  // Judge by the attempts, because `reason` becomes `in-flight` during each retry.
+  if (isDeliverable(entry))
+    return entry.attempts.some(({ result }) => result === 'refused-unproven') ? 'stuck' : 'saved'
+
+  if (entry.state === 'succeeded' && !entry.contradiction) return 'unlisted'
+
+  // These times leave out the alerts that only say that something is slow, such as a handler or a bank debit.
+  if (findProblem(entry, revisions, 0, Infinity)) return 'stuck'
+  return entry.state === 'accepted' ? 'accepted' : 'unlisted'
+}
+
+/** Whether the credentials worked at some time. */
+export interface AuthResult {
+  readonly isSignedOut: boolean
+  readonly atMs: number
+}
+
+/** Returns the latest thing that an entry shows about the credentials, if it shows anything. */
+export function findAuthResult(entry: JournalEntry): AuthResult | undefined {
+  const { attempts } = entry
+
+  if (!isDeliverable(entry)) {
+    const success = attempts.findLast(({ result }) => result === 'succeeded' || result === 'accepted')
+    return success && { isSignedOut: false, atMs: success.endedAtMs ?? success.beganAtMs }
+  }
+
+  if (entry.reason === 'no-credentials' || entry.reason === 'other-login')
+    return { isSignedOut: true, atMs: entry.highestWallMs }
+
+  // A single 401 is usually an expired token, which the app renews before the next attempt.
+  const repeat = attempts.findLast(({ why }, index) => why === 'unauthorized' && attempts[index - 1]?.why === why)
+  return repeat && { isSignedOut: true, atMs: repeat.beganAtMs }
+}
