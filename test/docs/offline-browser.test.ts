@@ -2,7 +2,8 @@
 // @module-tag full
 import { createFakeApi, loseResponse } from 'billonce/testing'
 import { build } from 'esbuild'
-import { expect, test } from 'vitest'
+import type { Plugin } from 'esbuild'
+import { describe, expect, onTestFinished, test } from 'vitest'
 import { findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { openRealBrowser } from '../support/real-browser.ts'
@@ -32,25 +33,72 @@ const REMOVE_NEWER_FEATURES = `
   delete ReadableStream.prototype[Symbol.asyncIterator];`
 
 const SESSION = { scope: 'user_7/live', token: 'user_7' }
-/** What the guide leaves to the application. */
-const APP = `
-  const session = ${JSON.stringify(SESSION)}
-  const markBooked = () => {}
-  const showWaiting = (rows) => (document.body.innerText = rows.map(({ label }) => label).join('\\n'))
-  addEventListener('trip', () => endTrip(startTrip('cus_1'), 1))
-  addEventListener('sign-out', () => (session.scope = 'signed-out'))
-  addEventListener('wake-worker', () => ready.then(resumeInWorker))`
+const PATIENCE = { timeout: 20_000 }
+const SIGN_IN = 'Sign in to send this'
 
-async function bundleBlocks(markers: readonly string[], before = ''): Promise<Response> {
-  const blocks = blocksOf(textOf('docs/offline.md'), 'ts')
-  const contents = [before, ...markers.map((marker) => blocks.find(({ code }) => code.includes(marker))?.code)]
+/** What the guide leaves to the application's entry file. The refresh token is a cookie. */
+const SHELL = `
+  globalThis.session = {
+    scope: localStorage.scope,
+    token: 'old',
+    async refresh() {
+      session.token = await (await fetch('/refresh', { method: 'POST' })).text()
+    },
+  }
+  async function showSignIn() {
+    list.innerText = 'Welcome'
+    await new Promise((resolve) => addEventListener('sign-in', resolve))
+    session.scope = localStorage.scope = '${SESSION.scope}'
+  }`
+/** What it leaves to the screens. */
+const SCREENS = `
+  import { createRoot } from 'react-dom/client'
+  function markBooked() {}
+  function showWaiting(rows, phase) {
+    list.innerText = phase === 'known' ? rows.map(({ label }) => label).join('\\n') : phase
+  }
+  createRoot(react).render(<WaitingList />)
+  const recordTrip = () => endTrip(startTrip('cus_1'), 1)
+  addEventListener('trip', recordTrip)
+  addEventListener('sign-out', () => (session.scope = 'signed-out'))
+  addEventListener('wake-worker', () => ready.then(resumeInWorker))
+  if (location.search) fetch('/both-open', { method: 'POST' }).then(refreshSession).then(recordTrip)`
+const APP_BLOCKS = [
+  'endTrip',
+  'const api',
+  'function credentials',
+  'onSettled: {',
+  'const LABELS',
+  'WaitingList',
+  'requestSync',
+]
+
+function joinBlocks(markers: readonly string[]): string {
+  const blocks = ['ts', 'tsx', 'js'].flatMap((language) => blocksOf(textOf('docs/offline.md'), language))
+  return markers
+    .map((marker) => blocks.find(({ code }) => code.includes(marker))?.code)
     .join('\n')
     .replace("'https://api.example.com'", "location.origin + '/trips/api'")
     .replace("'/worker.js'", "'/trips/worker.js'")
+}
+
+/** Provides the module that the guide's entry file imports. */
+const appModule: Plugin = {
+  name: 'app',
+  setup(bundler) {
+    const contents = joinBlocks(APP_BLOCKS) + SCREENS
+    bundler.onResolve({ filter: /^\.\/app\.js$/ }, ({ path }) => ({ path, namespace: 'app' }))
+    bundler.onLoad({ filter: /./, namespace: 'app' }, () => ({ contents, loader: 'tsx', resolveDir: repositoryRoot }))
+  },
+}
+
+async function bundle(contents: string): Promise<Response> {
   const { outputFiles } = await build({
     stdin: { contents, loader: 'ts', resolveDir: repositoryRoot },
     banner: { js: REMOVE_NEWER_FEATURES },
     conditions: ['billonce-source'],
+    plugins: [appModule],
+    jsx: 'automatic',
     target: OLDEST_BROWSERS,
     bundle: true,
     write: false,
@@ -58,40 +106,108 @@ async function bundleBlocks(markers: readonly string[], before = ''): Promise<Re
   return new Response(outputFiles[0]?.text, { headers: { 'content-type': 'text/javascript' } })
 }
 
-test.skipIf(!findBrowser('chromium'))(
-  'the list follows a sign-out and the service worker',
-  async () => {
-    const api = createFakeApi({ faults: [loseResponse({ request: 1 })] })
-    const pageBlocks = ['endTrip', 'const api', 'function credentials', 'onSettled: {', 'getLabel', 'requestSync']
-    let hasWorkerSession = false
-    await using browser = await openRealBrowser('chromium')
-    browser.handle('/session', () => Response.json(SESSION, { status: hasWorkerSession ? 200 : 401 }))
-    browser.handle('/trips/', async (request, exchange) => {
-      if (request.url.includes('/api/')) return await api.fetch(request).catch(() => exchange.reset())
-      if (request.url.endsWith('/page.js')) return await bundleBlocks(pageBlocks, APP)
-      if (request.url.endsWith('/worker.js')) return await bundleBlocks(['const api', 'resumeOnSync('])
-      return new Response('<body><script src="page.js"></script>', { headers: { 'content-type': 'text/html' } })
-    })
-    await browser.run(async () => {
+async function setUp() {
+  const api = createFakeApi()
+  const browser = await openRealBrowser('chromium', ['--disable-popup-blocking'])
+  onTestFinished(() => browser.close())
+
+  const page = await bundle(`${SHELL}\n${joinBlocks(['function launch'])}`)
+  const worker = await bundle(joinBlocks(['const api', 'resumeOnSync(']))
+  browser.handle('/trips/', async (request, exchange) => {
+    if (request.url.includes('/api/')) return await api.fetch(request).catch(() => exchange.reset())
+    if (request.url.endsWith('/page.js')) return page.clone()
+    if (request.url.endsWith('/worker.js')) return worker.clone()
+    const html = '<p id="list"></p><div id="react"></div><script src="page.js"></script>'
+    return new Response(html, { headers: { 'content-type': 'text/html' } })
+  })
+
+  const dispatch = (name: string) => browser.run((_, type: string) => frames[0]?.dispatchEvent(new Event(type)), name)
+  const expectText = (element: 'list' | 'react') =>
+    expect.poll(
+      () => browser.run((_, id: string) => frames[0]?.document.getElementById(id)?.innerText, element),
+      PATIENCE,
+    )
+  const launch = () =>
+    browser.run(async () => {
       const frame = document.body.appendChild(Object.assign(document.createElement('iframe'), { src: '/trips/' }))
       await new Promise((resolve) => frame.addEventListener('load', resolve))
     })
-    const dispatch = (name: string) => browser.run((_, type: string) => frames[0]?.dispatchEvent(new Event(type)), name)
-    const expectList = () =>
-      expect.poll(() => browser.run(() => frames[0]?.document.body.innerText), { timeout: 20_000 })
+
+  async function launchAndSignIn(): Promise<void> {
+    await launch()
+    await expectText('list').toBe('Welcome')
+    await dispatch('sign-in')
+    await expectText('react').toBe('Everything is sent')
+  }
+  return { api, browser, dispatch, expectText, launch, launchAndSignIn }
+}
+
+describe.skipIf(!findBrowser('chromium'))('the offline app', { timeout: 90_000 }, () => {
+  test('starts without a user, and its lists follow a sign-out and the service worker', async () => {
+    const { api, browser, dispatch, expectText, launchAndSignIn } = await setUp()
+    api.faults.add(loseResponse({ request: 1 }))
+    await launchAndSignIn()
 
     await dispatch('trip')
-    await expect.poll(() => api.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
-    await expectList().toBe('')
+    await expect.poll(() => api.ledger.effects, PATIENCE).toHaveLength(1)
+    await expectText('list').toBe('')
 
     for (const name of ['sign-out', 'trip', 'trip']) await dispatch(name)
-    await expectList().toBe('Sign in to send this\nSign in to send this')
+    await expectText('list').toBe(`${SIGN_IN}\n${SIGN_IN}`)
+    await expectText('react').toMatch(new RegExp(`^.+: ${SIGN_IN}\n.+: ${SIGN_IN}$`))
 
     // The page stays signed out, so only the worker can send.
-    hasWorkerSession = true
+    browser.handle('/session', () => Response.json(SESSION))
     await dispatch('wake-worker')
-    await expectList().toBe('')
+    await expectText('list').toBe('')
+    await expectText('react').toBe('Everything is sent')
     expect(api.ledger.effects).toHaveLength(3)
-  },
-  90_000,
-)
+  })
+
+  test('uses each refresh token once, if two tabs refresh together', async () => {
+    const { api, browser } = await setUp()
+    const tabs: (() => void)[] = []
+    browser.handle('/both-open', async () => {
+      await new Promise<void>((resolve) => {
+        if (tabs.push(resolve) === 2) for (const release of tabs) release()
+      })
+      return new Response()
+    })
+
+    const usedTokens: unknown[] = []
+    browser.handle('/refresh', async (request) => {
+      const next = usedTokens.push(request.headers.get('cookie'))
+      // Without the lock, the other tab sends the same cookie during this delay.
+      await new Promise((resolve) => setTimeout(resolve, 300))
+      return new Response(SESSION.token, { headers: { 'set-cookie': `refresh=${next}` } })
+    })
+
+    await browser.run((_, scope: string) => {
+      localStorage.setItem('scope', scope)
+      document.cookie = 'refresh=0'
+      for (const tab of [1, 2]) open(`/trips/?tab=${tab}`, '_blank', 'noopener')
+    }, SESSION.scope)
+    await expect.poll(() => api.ledger.effects, PATIENCE).toHaveLength(2)
+    expect(usedTokens).toEqual(['refresh=0', 'refresh=1'])
+  })
+
+  test('leaves a trip behind on another hostname, and sends it from the old one', async () => {
+    const { api, browser, dispatch, expectText, launch, launchAndSignIn } = await setUp()
+    const moveTo = (origin: string) =>
+      browser.run((page, url: string) => {
+        document.querySelector('iframe')?.remove()
+        page.leaveFor(url)
+      }, browser.pageAt(origin))
+    await launchAndSignIn()
+    for (const name of ['sign-out', 'trip']) await dispatch(name)
+    await expectText('list').toBe(SIGN_IN)
+
+    await moveTo(browser.otherOrigin)
+    await launchAndSignIn()
+    expect(api.ledger.effects).toEqual([])
+
+    await moveTo(browser.origin)
+    await launch()
+    await expect.poll(() => api.ledger.effects, PATIENCE).toHaveLength(1)
+  })
+})

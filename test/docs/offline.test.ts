@@ -2,6 +2,7 @@
 import * as billonce from 'billonce'
 import type { ApiDialectOptions, BillingClient, BillingClientOptions } from 'billonce'
 import * as admin from 'billonce/admin'
+import { createWaitingStore } from 'billonce/browser'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import { Hono } from 'hono'
 import { cors } from 'hono/cors'
@@ -19,7 +20,7 @@ import { runBlock } from './run-block.ts'
 const GUIDE = 'docs/offline.md'
 const PAGE = 'docs/offline-repair.md'
 const API_BLOCK = 'apiDialect({'
-const APP_BLOCKS = [API_BLOCK, 'function credentials', 'openCart', 'getLabel', 'function report']
+const APP_BLOCKS = [API_BLOCK, 'function credentials', 'openCart', 'sellAndWait', 'const LABELS', 'function report']
 const SAVED = 'Saved on this device'
 const STUCK = 'Support will book this. Do not enter it again'
 
@@ -35,6 +36,7 @@ interface Till {
   readonly sale: ReturnType<typeof billonce.jsonWrite<{ total: number }>>
   readonly openCart: () => { id: string }
   readonly sell: (cart: { id: string }, params: { total: number; debtor?: string }) => Promise<void>
+  readonly sellAndWait: (cart: { id: string }, params: { total: number }) => Promise<object>
 }
 
 /** How a version of the app differs from the guide. */
@@ -75,6 +77,7 @@ afterAll(async () => {
 virtualTime()
 beforeEach(async () => {
   vi.stubGlobal('location', new URL('https://app.example.com')).stubGlobal('navigator', { onLine: true })
+  vi.stubGlobal('document', Object.assign(new EventTarget(), { visibilityState: 'visible' }))
   await pool.query('TRUNCATE sales, debts, reports RESTART IDENTITY')
 })
 afterEach(() => void vi.unstubAllGlobals())
@@ -108,32 +111,12 @@ async function repairAll(fix: object = {}): Promise<void> {
   for (const row of await select('SELECT * FROM stuck')) await server.repairSale(row, fix)
 }
 
-/** A `BroadcastChannel` for one phone, which delivers in virtual time. */
-function createChannelClass() {
-  const channels: Channel[] = []
-  class Channel extends EventTarget {
-    readonly name: string
-
-    constructor(name: string) {
-      super()
-      this.name = name
-      channels.push(this)
-    }
-
-    postMessage(data: unknown): void {
-      for (const other of channels.filter((channel) => channel !== this && channel.name === this.name))
-        setTimeout(() => other.dispatchEvent(new MessageEvent('message', { data })))
-    }
-  }
-  return Channel
-}
-
 function setUpPhone() {
-  const BroadcastChannel = createChannelClass()
   const journal = billonce.memoryJournal()
   const session = { scope: 'user_7/live', token: 'user_7', async refresh() {} }
   const phone = {
     session,
+    journal,
     respond: serve,
     /** The app's own data: the server's ID of each booked cart. */
     booked: new Map<string, string>(),
@@ -145,7 +128,6 @@ function setUpPhone() {
       const timers: ReturnType<typeof setInterval>[] = []
       const tab = {
         labels: [] as string[],
-        onVisible: (): unknown => undefined,
         kill() {
           kill()
           timers.forEach(clearInterval)
@@ -157,17 +139,21 @@ function setUpPhone() {
         createBillingClient: (options: BillingClientOptions) =>
           createBillingClient({ ...options, ...changeOptions?.(options) }),
         session,
-        BroadcastChannel,
+        createWaitingStore,
         fetch: send,
         setInterval: (run: () => void, ms: number) => timers.push(setInterval(run, ms)),
-        document: { addEventListener: (_type: string, listener: () => unknown) => (tab.onVisible = listener) },
         markBooked: (cartId: string, saleId: string) => phone.markBooked(cartId, saleId),
         showWaiting: (rows: { label: string }[]) => (tab.labels = rows.map(({ label }) => label)),
         notifyTeam: async (message: string) => void phone.notified.push(message),
         console: { error() {} },
         ...imports,
       }
-      const till = await runBlock<Till>([PAGE, GUIDE], APP_BLOCKS, scope, '{ billing, sale, openCart, sell }')
+      const till = await runBlock<Till>(
+        [PAGE, GUIDE],
+        APP_BLOCKS,
+        scope,
+        '{ billing, sale, openCart, sell, sellAndWait }',
+      )
       onTestFinished(() => tab.kill())
       await pass(1000)
       return Object.assign(tab, till, {
@@ -191,7 +177,6 @@ function setUpPhone() {
       const scope = {
         ...billonce,
         createBillingClient: createKillable(journal, send).createBillingClient,
-        BroadcastChannel,
         resumeOnSync: (make: typeof makeClient) => (makeClient = make),
         fetch: async () => Response.json(session),
       }
@@ -227,9 +212,8 @@ test('the usage app bills a trip once, and reports the trips of a user who has l
     const { kill, createBillingClient } = createKillable(journal, send)
     onTestFinished(kill)
     const app = { markBooked, showWaiting, notifyTeam, session: { scope: `${user}/live`, token: user } }
-    const browser = { document: new EventTarget(), BroadcastChannel: createChannelClass() }
-    const scope = { ...billonce, ...admin, ...app, ...browser, createBillingClient }
-    const blocks = ['endTrip', 'const api', 'function credentials', 'onSettled: {', 'getLabel', 'reportAlerts']
+    const scope = { ...billonce, ...admin, ...app, createWaitingStore, createBillingClient }
+    const blocks = ['endTrip', 'const api', 'function credentials', 'onSettled: {', 'const LABELS', 'reportAlerts']
     type Trips = { startTrip: (customer: string) => object; endTrip: (trip: object, km: number) => Promise<void> }
     return { ...(await runBlock<Trips>(GUIDE, blocks, scope, '{ startTrip, endTrip }')), kill }
   }
@@ -243,7 +227,7 @@ test('the usage app bills a trip once, and reports the trips of a user who has l
   Object.assign(navigator, { onLine: false })
   await endTrip(startTrip('cus_1'), 3)
   await pass(MINUTE_MS)
-  expect(showWaiting.mock.lastCall).toMatchObject([[{ label: STUCK }, { label: SAVED }]])
+  expect(showWaiting.mock.lastCall).toMatchObject([[{ label: STUCK }, { label: SAVED }], 'known'])
   kill()
 
   Object.assign(navigator, { onLine: true })
@@ -293,6 +277,104 @@ test('books a sale and its debt once after a double tap, a kill and days of dead
   expect(await listSales()).toMatchObject([{ total: 1 }, { total: 2 }, { total: 3 }])
   expect(await listDebtors()).toEqual([{ debtor: 'ada' }])
   expect([till.labels, phone.booked.size, await select('SELECT * FROM reports')]).toEqual([[], 3, []])
+})
+
+describe('a sale that waits for its result', () => {
+  const STORED = { isSold: true, message: 'Saved. Do not enter it again' }
+
+  async function setUpSale() {
+    const phone = setUpPhone()
+    phone.session.refresh = async () => void (phone.session.token = 'user_7')
+    const till = await phone.open()
+
+    /** Returns what the cashier sees after `waitMs`. */
+    async function sell(total: number, { waitMs = 5100, cart = till.openCart() } = {}): Promise<unknown> {
+      const result = till.sellAndWait(cart, { total }).catch((error: unknown) => error)
+      await pass(waitMs)
+      return await Promise.race([result, Promise.resolve('still waiting')])
+    }
+    return { phone, till, sell }
+  }
+
+  test.each(['user_7', 'expired'])('gives both taps one receipt with the token %s', async (token) => {
+    const { phone, till, sell } = await setUpSale()
+    phone.session.token = token
+    const cart = till.openCart()
+
+    const results = await Promise.all([till.sellAndWait(cart, { total: 5 }), sell(5, { cart })])
+    expect(results).toEqual(Array(2).fill({ isSold: true, message: 'Receipt 1' }))
+    expect([till.labels, await listSales()]).toMatchObject([[], [{ total: 5 }]])
+  })
+
+  test('shows a rejection only to the cashier, who sells a corrected cart', async () => {
+    const { till, sell } = await setUpSale()
+    expect(await sell(0)).toEqual({ isSold: false, message: 'Not sold: invalid' })
+    expect(till.labels).toEqual([])
+
+    await sell(5)
+    await pass(HOUR_MS)
+    expect([till.labels, await select('SELECT * FROM reports'), await listSales()]).toMatchObject([
+      [],
+      [],
+      [{ total: 5 }],
+    ])
+  })
+
+  test.each([
+    { fault: 'airplane mode', onLine: false, waitMs: 100, respond: failToFetch },
+    { fault: 'dead Wi-Fi', onLine: true, waitMs: 5100, respond: failToFetch },
+    {
+      fault: 'lost responses',
+      onLine: true,
+      waitMs: 5100,
+      respond: (request: Request) => Promise.resolve(serve(request)).then(failToFetch),
+    },
+  ])('is saved in time with $fault, and booked or reported later', async ({ onLine, waitMs, respond }) => {
+    const { phone, till, sell } = await setUpSale()
+    Object.assign(navigator, { onLine })
+    phone.respond = respond
+    expect([await sell(5, { waitMs }), await sell(0, { waitMs })]).toEqual([STORED, STORED])
+    await pass(1000)
+    expect(till.labels).toEqual([SAVED, SAVED])
+
+    Object.assign(navigator, { onLine: true })
+    phone.respond = serve
+    await pass(HOUR_MS)
+    expect([till.labels, phone.booked.size, await listSales()]).toMatchObject([[STUCK], 1, [{ total: 5 }]])
+    expect(await select('SELECT * FROM stuck')).toMatchObject([{ request: { body: { total: 0 } } }])
+  })
+
+  test('is saved while the server completes it', async () => {
+    const read = () => ({ status: 'processing', id: 'sale_1' }) as const
+    const apiDialect = (options: ApiDialectOptions) => billonce.apiDialect({ ...options, writes: { sale: { read } } })
+    const till = await setUpPhone().open({ imports: { apiDialect } })
+
+    const [result] = await Promise.all([till.sellAndWait(till.openCart(), { total: 5 }), pass(5000)])
+    expect([result, till.labels]).toEqual([STORED, ['Being processed']])
+  })
+
+  test('goes to support with its code if it is rejected after a 401', async () => {
+    const { phone, till, sell } = await setUpSale()
+    phone.session.token = 'expired'
+    expect([await sell(0), till.labels]).toEqual([STORED, [STUCK]])
+
+    await pass(HOUR_MS)
+    expect(await select('SELECT * FROM stuck')).toMatchObject([{ alert: { code: 'invalid' } }])
+
+    await repairAll({ total: 5 })
+    await pass(25 * MINUTE_MS)
+    expect([till.labels, phone.booked.size, await listSales()]).toMatchObject([[], 1, [{ total: 5 }]])
+  })
+
+  test('throws if storage is full, and books the same cart on the next tap', async () => {
+    const { phone, till, sell } = await setUpSale()
+    const cart = till.openCart()
+    const insert = vi.spyOn(phone.journal, 'insert').mockRejectedValue(new Error('The disk is full.'))
+    expect(await sell(5, { cart })).toBeInstanceOf(billonce.JournalUnavailableError)
+
+    insert.mockRestore()
+    expect([await sell(5, { cart }), await listSales()]).toMatchObject([{ message: 'Receipt 1' }, [{ total: 5 }]])
+  })
 })
 
 describe('support repairs', () => {
@@ -421,7 +503,7 @@ test.each([
   expect([await listDebtors(), phone.booked.size, phone.notified]).toEqual([[{ debtor: 'ada' }], 2, []])
 })
 
-test('stays signed in at a launch with queued sales, if a refresh token works only once', async () => {
+test('stays signed in at a launch without Web Locks, if a refresh token works only once', async () => {
   const phone = setUpPhone()
   const old = await phone.open()
   await old.ringUp(0)
@@ -455,6 +537,31 @@ test('sends a sale although the first refresh hangs', async () => {
   await till.ringUp(5)
   await pass(2 * MINUTE_MS)
   expect([till.labels, await listSales()]).toMatchObject([[], [{ total: 5 }]])
+})
+
+test('tabs get the lock after a refresh that hangs, and share the next token', async () => {
+  let queue: Promise<unknown> = Promise.resolve()
+  const locks = { request: (_name: string, run: () => unknown) => (queue = queue.then(run, run)) }
+  const session = { token: 'expired', refresh: vi.fn(async (): Promise<unknown> => (session.token = 'user_7')) }
+  session.refresh.mockReturnValueOnce(new Promise(() => {}))
+  const refreshInTab = () =>
+    runBlock(GUIDE, 'function credentials', { session, navigator: { locks } }, 'refreshSession()')
+
+  const results = Promise.allSettled([refreshInTab(), refreshInTab(), refreshInTab()])
+  await pass(2 * MINUTE_MS)
+  expect((await results).map((result) => result.status)).toEqual(['rejected', 'fulfilled', 'fulfilled'])
+  expect(session.refresh).toHaveBeenCalledTimes(2)
+})
+
+test('the list drops a rejected sale when its alert is acknowledged', async () => {
+  const till = await setUpPhone().open()
+  await till.ringUp(0)
+  expect(till.labels).toEqual([STUCK])
+
+  for (const alert of await admin.findAlerts(till.billing))
+    if ('key' in alert) await admin.acknowledgeAlert(till.billing, alert, { by: 'Ann', why: 'a test sale' })
+  await pass(1000)
+  expect(till.labels).toEqual([])
 })
 
 test('the list drops a write that the user has canceled, and keeps an expired one', async () => {
@@ -571,21 +678,32 @@ test.each([1, 20])('asks the user to sign in for %i sales that were waiting at t
   expect([till.labels, (await listSales()).length]).toEqual([[], count])
 })
 
-test('a tab drops a sale that another tab has sent, once it is shown again', async () => {
+test('a tab follows a sale that another tab stores and sends', async () => {
   const phone = setUpPhone()
   phone.respond = failToFetch
   const [oldTab, till] = [await phone.open(), await phone.open()]
   await till.ringUp(5)
-  await oldTab.onVisible()
   expect(oldTab.labels).toEqual([SAVED])
   phone.respond = serve
   void till.billing.resume()
-  await pass(1000)
-  await oldTab.onVisible()
+  await pass(30_000)
   expect(oldTab.labels).toEqual([])
 })
 
 describe('after a deploy', () => {
+  test("the check before a redirect finds another cashier's new sale", async () => {
+    const phone = setUpPhone()
+    phone.respond = failToFetch
+    await (await phone.open()).ringUp(5)
+
+    phone.session.scope = 'user_8/live'
+    const { labels, billing } = await phone.open()
+    expect([labels, await admin.findAlerts(billing, { olderThanMs: 0 })]).toMatchObject([
+      [],
+      [{ scope: 'user_7/live' }],
+    ])
+  })
+
   test('an installed app without endpoint and dialect still sends its queue, to a new URL', async () => {
     const phone = setUpPhone()
     phone.respond = failToFetch
