@@ -66,6 +66,7 @@ let pageBundle: Promise<Bundle> | undefined
 export function bundleForPage(): Promise<Bundle> {
   pageBundle ??= bundleForBrowser({
     billonce: 'src/index.ts',
+    browser: 'src/browser/browser.ts',
     desk: 'src/admin/admin.ts',
     indexeddb: 'src/core/journal/indexeddb/journal.ts',
     'service-worker': 'src/browser/service-worker.ts',

@@ -12,6 +12,7 @@ import { SpawnedBrowser } from './spawn-browser.ts'
 /** The argument of a function that runs in the page. Nothing else from the test file exists there. */
 export interface Page {
   billonce(): Promise<typeof import('billonce')>
+  browser(): Promise<typeof import('billonce/browser')>
   desk(): Promise<typeof import('billonce/admin')>
   indexeddb(): Promise<typeof import('billonce/stores/indexeddb')>
   serviceWorker(): Promise<typeof import('billonce/service-worker')>
@@ -285,6 +286,7 @@ const pageHtml = `<!doctype html>
 let target
 const page = {
   billonce: () => import('/billonce.js'),
+  browser: () => import('/browser.js'),
   desk: () => import('/desk.js'),
   indexeddb: () => import('/indexeddb.js'),
   serviceWorker: () => import('/service-worker.js'),
