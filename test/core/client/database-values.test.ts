@@ -25,8 +25,8 @@ test.for([
     [PARAMS[method], withEmpty],
   ]) {
     const { billing, receiver } = setUp()
-    for (const params of calls)
-      expect(await settled<unknown>(billing[method](params as never, order))).toMatchObject({ status: 'succeeded' })
+    const write = billing[method] as (params: object, options: typeof order) => Promise<unknown>
+    for (const params of calls) expect(await settled(write(params, order))).toMatchObject({ status: 'succeeded' })
 
     expect(receiver.ledger.effects).toHaveLength(1)
     sent.push(receiver.ledger.requests.map(({ key, body }) => ({ key, body })))
