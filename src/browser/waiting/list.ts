@@ -5,7 +5,7 @@ import type { JournalEntry } from '../../core/model/entry.ts'
 import { toSentRequest } from '../../core/model/sent-request.ts'
 import type { SentRequest } from '../../core/model/sent-request.ts'
 import type { Clock } from '../../core/runtime.ts'
-import { decideStatus, findAuthResult } from './status.ts'
+import { correctForClock, decideStatus, findAuthResult, NO_AUTH_RESULT } from './status.ts'
 import type { AuthResult, EntryStatus, WaitingStatus } from './status.ts'
 
 /** A write that is not booked yet. It is the same object until one of its fields changes. */
@@ -29,17 +29,23 @@ export interface Row {
   /** While a recheck is pending, this is the previous status. That is `unlisted` for an entry that is new to the list. */
   readonly status: EntryStatus
   /** When to read the entry again, to confirm that it is stuck. In monotonic time, and `Infinity` if there is no need. */
-  recheckAtMs: number
+  readonly recheckAtMs: number
   /** What `toWrites` last returned for this row. */
   write: WaitingWrite | undefined
 }
+
+/**
+ * A rejection that is new to the list gets a recheck up to this age. That is more than `SEEN_WITHIN_MS`, because its
+ * time is taken before it is stored, and a busy journal stores it late.
+ */
+const FRESH_REJECTION_MS = 5000
 
 export class WaitingList {
   /** By idempotency key. */
   readonly rows: Map<string, Row> = new Map()
   readonly #clock: Clock
   /** The latest result of any write. Only that counts, because a backlog keeps its old reasons after a sign-in. */
-  #auth: AuthResult = { isSignedOut: false, atMs: 0 }
+  #auth: AuthResult = NO_AUTH_RESULT
   /** The running read may return outdated versions of these entries. */
   readonly #changedDuringRead = new Set<string>()
   #readBeganAtMs = 0
@@ -59,11 +65,6 @@ export class WaitingList {
     const auth = findAuthResult(entry)
     const previous = before && findAuthResult(before)
     if (auth && (auth.atMs !== previous?.atMs || auth.isSignedOut !== previous.isSignedOut)) this.#auth = auth
-
-    // A new revision ends the alerts of earlier ones.
-    if (!before && entry.revision > 1) {
-      for (const row of this.rows.values()) if (row.entry.operationId === entry.operationId) row.recheckAtMs = 0
-    }
 
     // Whether a final entry has an alert also depends on its revisions, which only a read can tell.
     const status = decideStatus(entry)
@@ -116,7 +117,7 @@ export class WaitingList {
     if (row) return this.#readBeganAtMs < row.recheckAtMs
 
     const readDurationMs = this.#clock.monotonicMs() - this.#readBeganAtMs
-    return this.#clock.nowMs() - readDurationMs < entry.settledAtMs + SEEN_WITHIN_MS
+    return this.#clock.nowMs() - readDurationMs < entry.settledAtMs + FRESH_REJECTION_MS
   }
 
   /** Keeps the entry's previous status until another read confirms that it is stuck. */
@@ -135,13 +136,11 @@ export class WaitingList {
     else this.rows.set(entry.key, { entry, status, recheckAtMs, write })
   }
 
-  /** Keeps the later of two results. A time in the future is from before the clock was set back. */
-  #mergeAuth(found: AuthResult | undefined): void {
+  /** Keeps the later of two results. */
+  #mergeAuth(found: AuthResult = NO_AUTH_RESULT): void {
     const nowMs = this.#clock.nowMs()
-
-    // A success from the future would hide every sign-out until the clock has caught up.
-    const isLater = found && found.atMs > this.#auth.atMs && (found.isSignedOut || found.atMs <= nowMs)
-    const { isSignedOut, atMs } = isLater ? found : this.#auth
-    this.#auth = { isSignedOut, atMs: Math.min(atMs, nowMs) }
+    const known = correctForClock(this.#auth, nowMs)
+    const candidate = correctForClock(found, nowMs)
+    this.#auth = candidate.atMs > known.atMs ? candidate : known
   }
 }

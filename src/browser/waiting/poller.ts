@@ -18,7 +18,7 @@ const QUIET_AFTER_MS = 60_000
 
 /** All its times are monotonic. */
 export class WaitingPoller {
-  /** Whether a poll has run to its end. */
+  /** Whether a poll has run from start to end since the last `invalidate`. */
   hasReadAll = false
   /** Why the last read failed. The next complete poll clears it. */
   error: JournalUnavailableError | undefined
@@ -29,6 +29,7 @@ export class WaitingPoller {
   readonly #onRead: () => void
   #isRunning = false
   #isPollRequested = false
+  #isPollOutdated = false
   #polledAtMs = 0
   #activeAtMs = 0
   #sleep: AbortController | undefined
@@ -46,6 +47,12 @@ export class WaitingPoller {
     this.#isPollRequested = true
     this.markActive()
     this.reschedule()
+  }
+
+  /** Records that the list may miss changes, which a poll that is already running would not find either. */
+  invalidate(): void {
+    this.hasReadAll = false
+    this.#isPollOutdated = true
   }
 
   /** Returns to the short interval. */
@@ -95,9 +102,11 @@ export class WaitingPoller {
 
   async #poll(): Promise<void> {
     this.#isPollRequested = false
+    this.#isPollOutdated = false
+
     const isComplete = await this.#runReads(this.#reader.readAll())
     this.#polledAtMs = this.#journal.clock.monotonicMs()
-    if (!isComplete) return
+    if (!isComplete || this.#isPollOutdated) return
 
     this.hasReadAll = true
     this.error = undefined

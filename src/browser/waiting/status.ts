@@ -37,6 +37,8 @@ export interface AuthResult {
   readonly atMs: number
 }
 
+export const NO_AUTH_RESULT: AuthResult = { isSignedOut: false, atMs: 0 }
+
 /** Returns the latest thing that an entry shows about the credentials, if it shows anything. */
 export function findAuthResult(entry: JournalEntry): AuthResult | undefined {
   const { attempts } = entry
@@ -52,4 +54,13 @@ export function findAuthResult(entry: JournalEntry): AuthResult | undefined {
   // A single 401 is usually an expired token, which the app renews before the next attempt.
   const repeat = attempts.findLast(({ why }, index) => why === 'unauthorized' && attempts[index - 1]?.why === why)
   return repeat && { isSignedOut: true, atMs: repeat.beganAtMs }
+}
+
+/**
+ * A result in the future is from before the clock was set back, and would outrank every new one. Such a sign-out lasts
+ * until the next success, and such a success is dropped.
+ */
+export function correctForClock(result: AuthResult, nowMs: number): AuthResult {
+  if (result.atMs <= nowMs) return result
+  return result.isSignedOut ? { ...result, atMs: nowMs } : NO_AUTH_RESULT
 }

@@ -13,7 +13,7 @@ import { WaitingPoller } from './poller.ts'
 /** The state of {@link createWaitingStore}, as a union tagged by `phase`. */
 export type WaitingState =
   | {
-      /** Only `known` means that the list is complete. Server rendering always sees `reading`. */
+      /** Only `known` means that the list is complete. Without a listener, and on a server, it is `reading`. */
       readonly phase: 'reading' | 'known'
       /** The waiting writes, oldest first. */
       readonly writes: readonly WaitingWrite[]
@@ -110,7 +110,16 @@ function buildStore(journal: Journal): Store<WaitingState> {
       stopWatchingPage()
       journal.changeListeners.delete(onChange)
       poller.reschedule()
+      // Deferred, because React resubscribes on every render if it gets a new function. A new state would render again.
+      void Promise.resolve().then(invalidateIfUnwatched)
     }
+  }
+
+  function invalidateIfUnwatched(): void {
+    if (listeners.size > 0) return
+
+    poller.invalidate()
+    if (state.phase === 'known') state = { phase: 'reading', writes: state.writes }
   }
 
   return {
