@@ -206,6 +206,7 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'admin/retry.ts',
     'admin/health.ts',
     'admin/retry-all.ts',
+    'browser/waiting/',
     'usage/buildbase.ts',
     'usage/standard-batches.ts',
     'addons/credits/rules.ts',

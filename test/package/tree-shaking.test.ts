@@ -1,13 +1,14 @@
 /** A browser bundle contains only what the application imports. The sizes are limited in .size-limit.json. */
+import { brotliCompressSync } from 'node:zlib'
 import * as billonce from 'billonce'
 import { build } from 'esbuild'
 import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 
-/** The files of src and of packages that contribute code to a browser bundle of these exports. */
-async function listBundledModules(names: string, entry = './src/index.ts'): Promise<string[]> {
-  const { metafile } = await build({
-    stdin: { contents: `export ${names} from '${entry}'`, resolveDir: repositoryRoot },
+function bundle(contents: string, minify = false) {
+  return build({
+    stdin: { contents, resolveDir: repositoryRoot },
+    minify,
     absWorkingDir: repositoryRoot,
     bundle: true,
     format: 'esm',
@@ -17,6 +18,11 @@ async function listBundledModules(names: string, entry = './src/index.ts'): Prom
     write: false,
     logLevel: 'error',
   })
+}
+
+/** The files of src and of packages that contribute code to a browser bundle of these exports. */
+async function listBundledModules(names: string, entry = './src/index.ts'): Promise<string[]> {
+  const { metafile } = await bundle(`export ${names} from '${entry}'`)
   const [output] = Object.values(metafile.outputs)
   return Object.entries(output?.inputs ?? {})
     .filter(([, { bytesInOutput }]) => bytesInOutput > 0)
@@ -82,6 +88,22 @@ test.each([
   const modules = await listBundledModules(`{ ${name} }`, entry)
   expect(modules).toContain('browser/order-client.ts')
   expect(modules.filter((path) => withWarnings.includes(path))).toEqual([])
+})
+
+test.each([
+  ['*', 'billonce/react'],
+  ['{ createPaymentStore, createOperationStore }', 'billonce/browser'],
+])('%s from %s does not bundle the waiting store', async (names, entry) => {
+  expect((await listBundledModules(names, entry)).filter((path) => path.startsWith('browser/waiting/'))).toEqual([])
+})
+
+test('createWaitingStore adds under 3 kB to a client with findAlerts', async () => {
+  const measureBytes = async (contents: string): Promise<number> =>
+    brotliCompressSync((await bundle(contents, true)).outputFiles[0]?.contents ?? '').length
+
+  const app = "export { createBillingClient } from 'billonce'; export { findAlerts } from 'billonce/admin';"
+  const withStore = `${app} export { createWaitingStore } from 'billonce/browser'`
+  expect((await measureBytes(withStore)) - (await measureBytes(app))).toBeLessThan(3000)
 })
 
 test('an empty import bundles nothing', async () => {
