@@ -279,6 +279,23 @@ describe('statuses', () => {
     expect(list.everShown()).toEqual(['a needs-sign-in', 'a saved'])
   })
 
+  test('after a sign-in, old 401s do not count again when a held write is sent', async () => {
+    const { billing, another, receiver } = setUp({ receiver: { faults: [status(401)] } })
+    await sell(billing, 'a')
+    await sell(billing, 'a')
+    await sell(another(signedOut), 'a')
+    const list = watch(billing)
+    await pass(AT_ONCE_MS)
+
+    receiver.faults.clear()
+    await sell(billing, 'b')
+    await pass(AT_ONCE_MS)
+    receiver.faults.add(delay(3000))
+    await sell(billing, 'a')
+
+    expect(list.everShown()).toEqual(['a needs-sign-in', 'a saved'])
+  })
+
   test('an expired write is stuck until a call sends it', async () => {
     const { billing, another } = setUp()
     await sell(another(signedOut), 'a')
