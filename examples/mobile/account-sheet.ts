@@ -5,9 +5,8 @@ import { signIn, signOut } from './auth.ts'
 import { accounts } from './accounts.ts'
 import type { Account } from './accounts.ts'
 import { byId, element, setText } from './dom.ts'
-import { broadcastChange } from './broadcast.ts'
 import type { Snapshot } from './session.ts'
-import { describeStorage } from './labels.ts'
+import { describeSignOut, describeStorage } from './labels.ts'
 
 /** Only Chromium has this event, and TypeScript has no type for it. */
 interface InstallPrompt extends Event {
@@ -49,9 +48,9 @@ export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
     sheet.close()
     void change(signOut)
   })
+  byId('sign-in-again', HTMLButtonElement).addEventListener('click', () => void change(signOut))
   const change = async (action: () => Promise<void>): Promise<void> => {
     await action()
-    broadcastChange()
     await onChange()
     // The pressed button is gone, so move the keyboard focus.
     byId('main', HTMLElement).focus({ preventScroll: true })
@@ -108,13 +107,7 @@ export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
       byId('storage', HTMLElement).hidden = snapshot.visits.length === 0
       byId('storage', HTMLElement).dataset['tone'] = persistence === 'persistent' ? 'good' : 'wait'
       for (const button of keep) button.hidden = persistence !== 'not-granted'
-      const waiting = health.status === 'readable' ? health.open.pending + health.open.sending : 0
-      setText(
-        byId('leaving', HTMLElement),
-        waiting === 0
-          ? 'All your visits have been sent.'
-          : `${waiting} of yours ${waiting === 1 ? 'waits' : 'wait'} on this phone and will only be sent with your login. After signing out ${waiting === 1 ? 'it stays' : 'they stay'} here until you are back.`,
-      )
+      setText(byId('leaving', HTMLElement), describeSignOut(snapshot))
     },
   }
 }

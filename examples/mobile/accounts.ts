@@ -45,3 +45,7 @@ export const accounts: readonly Account[] = [
     ],
   },
 ]
+
+export function getSiteName(customer: string): string {
+  return accounts.flatMap(({ sites }) => sites).find((site) => site.customer === customer)?.name ?? customer
+}

@@ -2,10 +2,11 @@
 import { createBillingClient, standard } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { getSignedInAccount } from './auth.ts'
-import { markBooked } from './booked.ts'
+import { addToHistory } from './history.ts'
+import { parseVisit } from './visits.ts'
 
-/** @param onBooked called after a visit was marked as booked */
-export function createBilling(scope: string, onBooked: () => void): BillingClient {
+/** @param onResult called after the result of a visit was handled */
+export function createBilling(scope: string, onResult?: () => void): BillingClient {
   return createBillingClient({
     // The page and the worker are served from the same folder.
     baseUrl: new URL('billing', location.href).href,
@@ -31,10 +32,15 @@ export function createBilling(scope: string, onBooked: () => void): BillingClien
     onSettled: {
       // Runs at least once for each result, in the page or the service worker, also if the app was killed in between.
       async usage(outcome, { request }) {
-        if (outcome.status !== 'succeeded') return
-        const { customer, quantity, occurredAt } = request.body
-        await markBooked(scope, outcome.operationId, { customer, minutes: Number(quantity) }, new Date(occurredAt))
-        onBooked()
+        const visit = parseVisit(outcome.operationId, request)
+        // A rejected or expired visit stays in the waiting store, as `stuck`.
+        if (outcome.status === 'succeeded') {
+          await addToHistory(scope, { ...visit, status: 'booked', receiptId: outcome.receipt.id })
+        } else if (outcome.status === 'canceled' && outcome.by === 'caller') {
+          await addToHistory(scope, { ...visit, status: 'withdrawn' })
+        }
+
+        onResult?.()
       },
     },
   })

@@ -1,9 +1,11 @@
-/** Turns outcomes and the journal's health into text for the user. */
+/** Turns the statuses of visits into text for the user. */
 import type { JournalHealth } from 'billonce/admin'
+import type { Snapshot } from './session.ts'
+import { isWaiting, needsAttention } from './visits.ts'
 import type { Visit } from './visits.ts'
 
 /** Selects a visit's color and icon. */
-export type Look = 'saved' | 'sending' | 'checking' | 'recorded' | 'refused' | 'withdrawn' | 'ask'
+export type Look = 'saved' | 'person' | 'processing' | 'recorded' | 'refused' | 'withdrawn' | 'ask'
 
 export interface Status {
   readonly look: Look
@@ -15,126 +17,88 @@ export interface Status {
   readonly canSendAgain?: boolean
 }
 
-/** If an attempt has no result after this long, its page was killed. */
-const MAX_ATTEMPT_MS = 35_000
-
-const SIGN_IN_REASONS: ReadonlySet<string> = new Set(['unauthorized', 'no-credentials', 'other-login'])
-
-export function getStatus({ entry }: Visit, now: { readonly nowMs: number; readonly isOnline: boolean }): Status {
-  const { outcome } = entry
-  const last = entry.attempts.at(-1)
-  if (
-    entry.state === 'sending' &&
-    now.isOnline &&
-    last &&
-    last.endedAtMs === undefined &&
-    now.nowMs - last.beganAtMs < MAX_ATTEMPT_MS
-  ) {
-    return { look: 'sending', label: 'Sending', detail: 'It is on its way to the server.' }
-  }
-
-  if ('reason' in outcome && SIGN_IN_REASONS.has(outcome.reason)) {
-    return {
-      look: 'saved',
-      label: 'Sign in to send this',
-      detail: 'It is saved on this phone, and is sent when you have signed in again.',
-      canWithdraw: outcome.status === 'deferred',
-    }
-  }
-
-  switch (outcome.status) {
-    case 'succeeded':
-      return { look: 'recorded', label: 'Recorded', detail: `The office has it. Receipt ${outcome.receipt.id}.` }
-    case 'deferred':
+export function getStatus(visit: Visit): Status {
+  switch (visit.status) {
+    case 'saved':
+      // It may have arrived already, so do not call it unsent.
       return {
         look: 'saved',
         label: 'Saved on this phone',
-        detail:
-          WAIT_REASONS[outcome.reason] ?? (now.isOnline ? 'It is sent in a moment.' : (WAIT_REASONS.offline ?? '')),
+        detail: 'The office has not confirmed it yet. It is sent automatically, and counts once.',
         canWithdraw: true,
+      }
+    case 'needs-sign-in':
+      return {
+        look: 'person',
+        label: 'Sign in to send this',
+        detail: 'It is saved on this phone, and is sent when you have signed in again.',
+        canWithdraw: true,
+      }
+    case 'accepted':
+      return {
+        look: 'processing',
+        label: 'Being processed',
+        detail: 'The office has received it, but has not confirmed the booking yet.',
+      }
+    case 'stuck':
+      return {
+        look: 'ask',
+        label: 'Contact support',
+        detail: `It may be recorded, so do not enter it again. Support finds it under ${visit.key}.`,
       }
     case 'rejected':
       return {
         look: 'refused',
         label: 'Not accepted',
-        detail: `${outcome.rejection.message ?? 'The server gave no reason.'} It is not billed.`,
+        detail: `${visit.message} It is not billed.`,
         canSendAgain: true,
       }
-    case 'canceled':
-      return {
-        look: 'withdrawn',
-        label: outcome.by === 'caller' ? 'Withdrawn' : 'Too old',
-        detail:
-          outcome.by === 'caller'
-            ? 'You withdrew it before it was sent. It is not billed.'
-            : 'The server accepts no visit this old. It is not billed.',
-      }
-    case 'accepted':
-      return {
-        look: 'recorded',
-        label: 'Received',
-        detail: `The server is working on it. Receipt ${outcome.receipt.id}.`,
-      }
-    case 'unknown':
-      if (outcome.reason === 'refused-unproven') {
-        return {
-          look: 'ask',
-          label: 'Contact support',
-          detail: `The server does not accept it, but an earlier attempt may be recorded. Support finds it under ${outcome.key}.`,
-        }
-      }
-      return outcome.delivery === 'continues'
-        ? {
-            look: 'checking',
-            label: 'Being checked',
-            detail: 'There was no response, so it may be recorded already. It is retried, and counts once.',
-          }
-        : {
-            look: 'ask',
-            label: 'Contact support',
-            detail: `It may be recorded. Support finds it under ${outcome.key}.`,
-          }
+    case 'booked':
+      return { look: 'recorded', label: 'Recorded', detail: `The office has it. Receipt ${visit.receiptId}.` }
+    case 'withdrawn':
+      return { look: 'withdrawn', label: 'Withdrawn', detail: 'You withdrew it. It is not billed.' }
   }
-}
-
-/** By the reason of a `deferred` outcome. */
-const WAIT_REASONS: Readonly<Partial<Record<string, string>>> = {
-  offline: 'It is sent when there is a network.',
-  'rate-limited': 'The server is busy and asked us to come back later.',
 }
 
 export interface Bar {
   readonly tone: 'good' | 'wait' | 'bad'
   readonly text: string
-  readonly canSendNow: boolean
+  readonly action?: 'send-now' | 'sign-in' | undefined
 }
 
-export function getStatusBar(
-  health: JournalHealth,
-  now: { readonly nowMs: number; readonly isOnline: boolean; readonly isReachable: boolean },
-): Bar {
-  if (health.status === 'unavailable') {
-    return {
-      tone: 'bad',
-      text: 'The browser’s storage is unavailable: nothing can be recorded or sent',
-      canSendNow: false,
-    }
+export function getStatusBar({ phase, visits }: Snapshot, nowMs: number, isOnline: boolean): Bar {
+  if (phase === 'error')
+    return { tone: 'bad', text: 'The browser’s storage is unavailable: nothing can be recorded or sent' }
+  if (visits.some(({ status }) => status === 'needs-sign-in'))
+    return { tone: 'bad', text: 'Your session has expired', action: 'sign-in' }
+  if (phase === 'reading') return { tone: 'wait', text: 'Loading your visits…' }
+
+  const network = isOnline ? 'online' : 'offline'
+  const action = isOnline && visits.some(({ status }) => status === 'saved') ? 'send-now' : undefined
+  const waiting = visits.filter(isWaiting)
+  const stuck = visits.filter(needsAttention).length
+  if (stuck > 0) {
+    const others = waiting.length > 0 ? `, ${waiting.length} waiting` : ''
+    return { tone: 'bad', text: `${stuck} ${stuck === 1 ? 'needs' : 'need'} attention${others} · ${network}`, action }
   }
-  const waiting = health.open.pending + health.open.sending
-  const network = !now.isOnline ? 'offline' : now.isReachable || waiting === 0 ? 'online' : 'no response'
-  if (waiting > 0) {
-    const since =
-      health.oldestOpenAtMs === null ? '' : `, the oldest since ${formatMoment(health.oldestOpenAtMs, now.nowMs)}`
-    return {
-      tone: 'wait',
-      text: `${waiting} waiting${since} · ${network}`,
-      canSendNow: now.isOnline && !now.isReachable,
-    }
-  }
-  if (health.open.unknown > 0) {
-    return { tone: 'bad', text: `${health.open.unknown} to check with support · ${network}`, canSendNow: false }
-  }
-  return { tone: now.isOnline ? 'good' : 'wait', text: `Nothing waiting · ${network}`, canSendNow: false }
+
+  const oldest = waiting.at(-1)
+  if (!oldest) return { tone: isOnline ? 'good' : 'wait', text: `Nothing waiting · ${network}` }
+
+  const since = formatMoment(oldest.endedAtMs, nowMs)
+  return { tone: 'wait', text: `${waiting.length} waiting, the oldest since ${since} · ${network}`, action }
+}
+
+/** What a user who signs out leaves on this phone. */
+export function describeSignOut({ phase, visits }: Snapshot): string {
+  if (phase !== 'known') return 'Visits may be waiting on this phone. They stay here until you are back.'
+
+  const count = visits.filter((visit) => isWaiting(visit) || needsAttention(visit)).length
+  if (count === 0) return 'None of your visits is waiting.'
+
+  return count === 1
+    ? '1 of yours waits on this phone. If you sign out, it stays here until you are back.'
+    : `${count} of yours wait on this phone. If you sign out, they stay here until you are back.`
 }
 
 /** Whether the browser may evict unsent visits. */

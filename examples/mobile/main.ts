@@ -9,11 +9,11 @@ import { createSessionManager } from './session.ts'
 import type { Snapshot } from './session.ts'
 import { setUpVisitList } from './visit-list.ts'
 import { getStatusBar } from './labels.ts'
+import { METER } from './visits.ts'
 import type { Visit } from './visits.ts'
 
 const bar = byId('bar', HTMLElement)
 const sendNow = byId('send-now', HTMLButtonElement)
-const announcement = byId('announcement', HTMLElement)
 const devPanel = setUpDevPanel()
 const session = createSessionManager(show)
 const account = setUpAccountSheet(() => session.refresh())
@@ -43,10 +43,11 @@ function show(snapshot: Snapshot | undefined): void {
   account.show(snapshot)
   if (!snapshot) return
   const { health } = snapshot
-  const now = getStatusBar(health, { nowMs: Date.now(), isOnline: navigator.onLine, isReachable: snapshot.isReachable })
+  const now = getStatusBar(snapshot, Date.now(), navigator.onLine)
   bar.dataset['tone'] = now.tone
   setText(byId('bar-text', HTMLElement), now.text)
-  sendNow.hidden = !now.canSendNow
+  sendNow.hidden = now.action !== 'send-now'
+  byId('sign-in-again', HTMLElement).hidden = now.action !== 'sign-in'
   const others = health.status === 'readable' ? health.openElsewhere : 0
   byId('others', HTMLElement).hidden = others === 0
   setText(
@@ -56,7 +57,7 @@ function show(snapshot: Snapshot | undefined): void {
       : `${others} visits of another user wait on this phone until they sign in.`,
   )
   form.show(snapshot)
-  list.show(snapshot.visits)
+  list.show(snapshot)
 }
 
 sendNow.addEventListener('click', () => {
@@ -68,23 +69,33 @@ sendNow.addEventListener('click', () => {
     .finally(() => (sendNow.disabled = false))
 })
 
-async function withdraw({ entry }: Visit): Promise<void> {
+/** A saved visit may have reached the server. Only `cancel` can tell whether it is too late. */
+async function withdraw({ id }: Visit): Promise<void> {
   try {
-    await session.current?.billing.cancel({ key: entry.key })
+    await session.current?.billing.cancel({ kind: 'usage', subject: METER, operationId: id })
   } catch (error) {
-    if (!(error instanceof NotCancelableError)) throw error
-    setText(announcement, 'It may have been sent already, so it cannot be withdrawn.')
+    const isTooLate = error instanceof NotCancelableError
+    showNotice(
+      'Could not withdraw it',
+      isTooLate ? 'It may have reached the office already. Ask them to correct it.' : 'Please try again.',
+    )
   }
-  await session.refresh()
 }
 
 /** Sends a rejected visit again as its next revision, once the cause has been fixed. */
-async function sendAgain({ entry }: Visit): Promise<void> {
+async function sendAgain({ id }: Visit): Promise<void> {
   const billing = session.current?.billing
   if (!billing) return
-  // The list shows the outcome.
-  await retryRejected(billing, { key: entry.key }).catch(() => {})
-  await session.refresh()
+
+  // Without `keepAlert`, a second rejection would count as handled, and the unbilled visit would leave the list.
+  // The list also shows the result if this call fails.
+  await retryRejected(billing, { kind: 'usage', subject: METER, operationId: id }, { keepAlert: true }).catch(() => {})
+}
+
+function showNotice(title: string, text: string): void {
+  setText(byId('notice-title', HTMLElement), title)
+  setText(byId('notice-text', HTMLElement), text)
+  byId('notice', HTMLDialogElement).showModal()
 }
 
 // Besides Escape, a sheet's close button and a tap on the backdrop close it.

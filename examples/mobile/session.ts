@@ -1,19 +1,17 @@
-/**
- * The signed-in account, its billing client, and the data that the page shows. The page reloads that data from the journal
- * after each event, because the service worker and other tabs change it too.
- */
+/** The signed-in account, its billing client, and the data that the page shows. */
 import type { BillingClient } from 'billonce'
 import { journalHealth } from 'billonce/admin'
 import type { JournalHealth } from 'billonce/admin'
+import { createWaitingStore } from 'billonce/browser'
+import type { WaitingState } from 'billonce/browser'
 import { requestSync, resumeInWorker } from 'billonce/service-worker'
 import type { Account } from './accounts.ts'
 import { reportAlerts } from './alerts.ts'
 import { getSignedInAccount } from './auth.ts'
 import { createBilling } from './billing.ts'
-import { sumBookedToday } from './booked.ts'
-import { broadcastChange, onBroadcast } from './broadcast.ts'
 import { coalesce } from './dom.ts'
-import { listVisits, recordVisit } from './visits.ts'
+import { readHistory } from './history.ts'
+import { mergeVisits, readWaitingVisit, recordVisit } from './visits.ts'
 import type { NewVisit, Visit } from './visits.ts'
 
 export interface Snapshot {
@@ -21,10 +19,8 @@ export interface Snapshot {
   readonly health: JournalHealth
   /** Newest first. */
   readonly visits: readonly Visit[]
-  /** Today's booked minutes, by customer. */
-  readonly bookedMinutes: ReadonlyMap<string, number>
-  /** Whether the server responded the last time that this page tried. */
-  readonly isReachable: boolean
+  /** The list is complete only if this is `known`. */
+  readonly phase: WaitingState['phase']
 }
 
 export interface Session {
@@ -46,7 +42,7 @@ export interface SessionManager {
 export function createSessionManager(show: (snapshot: Snapshot | undefined) => void): SessionManager {
   let current: Session | undefined
   let unsubscribe = (): void => {}
-  let isReachable = true
+  let visits: readonly Visit[] = []
 
   const report = (): void => {
     // Alerts stay in the journal, so the next report makes up for one that fails.
@@ -62,19 +58,13 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     // Requests in flight finish and are stored. No new one starts for the previous account.
     await previous?.close()
     if (!account) return
-    const billing = createBilling(account.scope, () => {
-      broadcastChange()
-      void refresh()
-    })
+
+    const billing = createBilling(account.scope, () => void refresh())
     current = { account, billing }
-    isReachable = true
-    unsubscribe = billing.subscribe((event) => {
-      if (event.type === 'attempt-ended') isReachable = event.status !== undefined
-      if (event.type === 'held' && event.reason === 'offline' && navigator.onLine) isReachable = false
-      if (event.type === 'state' || event.type === 'held' || event.type === 'delivery-ended') broadcastChange()
-      // A refresh reads the journal, so a storage fault would trigger the next one forever.
-      if (event.type !== 'storage-fault') void refresh()
-    })
+    visits = []
+    // The store also notices what other tabs and the service worker change.
+    unsubscribe = createWaitingStore(billing).subscribe(() => void refresh())
+
     // Sends open visits now, and whenever the page wakes up or comes online.
     billing.start()
     report()
@@ -83,28 +73,27 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
   const refresh = coalesce(async () => {
     await switchAccount(await getSignedInAccount())
     if (!current) return show(undefined)
+
     const { account, billing } = current
-    // If the journal cannot be read, its health says so.
-    const [health, visits, bookedMinutes] = await Promise.all([
+    // A client has one store, so this is the one that `switchAccount` subscribed to.
+    const { phase, writes } = createWaitingStore(billing).getState()
+    const [waiting, history, health] = await Promise.all([
+      Promise.all(writes.map((write) => readWaitingVisit(billing, write))),
+      readHistory(account.scope),
       journalHealth(billing),
-      listVisits(billing, account.sites).catch(() => []),
-      sumBookedToday(account.scope),
     ])
-    // The service worker sends too, and its attempts emit no event in this page.
-    const hasLostResponse = visits.some(({ entry: { state, attempts } }) => {
-      const last = attempts.findLast(({ endedAtMs }) => endedAtMs !== undefined)
-      return state === 'sending' && last !== undefined && last.status === undefined
-    })
-    show({ account, health, visits, bookedMinutes, isReachable: isReachable && !hasLostResponse })
+
+    visits = mergeVisits(visits, waiting, history)
+    show({ account, health, visits, phase })
   })
 
-  onBroadcast(() => void refresh())
-  for (const type of ['online', 'offline', 'pageshow']) addEventListener(type, () => void refresh())
+  for (const type of ['online', 'offline', 'pageshow', 'focus']) addEventListener(type, () => void refresh())
   document.addEventListener('visibilitychange', () => void refresh())
-  // Labels such as "Today" and "Sending" depend on the time.
+  // "Today" depends on the time, and another tab can change the account or the history.
   setInterval(() => {
     if (document.visibilityState === 'visible') void refresh()
   }, 10_000)
+
   let registration: ServiceWorkerRegistration | undefined
   const workerReady = navigator.serviceWorker?.ready.then((ready) => (registration = ready))
   // The service worker can keep sending for a while after the page has closed.
@@ -119,14 +108,17 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     refresh,
     async record(visit) {
       if (!current) throw new Error('No user is signed in.')
-      await recordVisit(current.billing, visit)
+      const { billing } = current
+      await recordVisit(billing, visit)
+      // The form shows the visit as soon as this resolves, which can be before the store's next notification.
+      if (billing === current?.billing) visits = [...visits, { ...visit, status: 'saved' }]
+
       // If the app is closed before the visit is sent, Chromium wakes the service worker.
       void workerReady?.then((ready) => requestSync(ready))
       await refresh()
     },
     async sendNow() {
       await current?.billing.resume({ deadlineMs: 20_000 })
-      await refresh()
     },
   }
 }

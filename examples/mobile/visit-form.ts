@@ -1,5 +1,6 @@
 /** The form that records a visit. It is then replaced by the visit's status, until the user starts the next visit. */
 import { randomOperationId } from 'billonce'
+import { getSiteName } from './accounts.ts'
 import type { Site } from './accounts.ts'
 import { byId, element, icon, setText } from './dom.ts'
 import type { Snapshot } from './session.ts'
@@ -134,11 +135,8 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   const show = (snapshot: Snapshot): void => {
     latest = snapshot
     const today = new Date().toDateString()
-    const visited = new Set(
-      snapshot.visits
-        .filter(({ endedAtMs, entry }) => entry.state !== 'canceled' && new Date(endedAtMs).toDateString() === today)
-        .map(({ customer }) => customer),
-    )
+    const todays = snapshot.visits.filter(({ endedAtMs }) => new Date(endedAtMs).toDateString() === today)
+    const visited = new Set(todays.filter(({ status }) => status !== 'withdrawn').map(({ customer }) => customer))
     if (sites !== snapshot.account.sites) {
       sites = snapshot.account.sites
       tiles.replaceChildren(...sites.map(createTile))
@@ -150,7 +148,9 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
       const been = input.parentElement?.querySelector<HTMLElement>('.been')
       if (been) been.hidden = !visited.has(input.value)
       const booked = input.parentElement?.querySelector<HTMLElement>('.booked')
-      const bookedMinutes = snapshot.bookedMinutes.get(input.value)
+      const bookedMinutes = todays
+        .filter(({ status, customer }) => status === 'booked' && customer === input.value)
+        .reduce((sum, visit) => sum + visit.minutes, 0)
       if (booked) setText(booked, bookedMinutes ? `${formatMinutes(bookedMinutes)} booked` : '')
     }
     showDone(snapshot)
@@ -161,11 +161,11 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   const showDone = (snapshot: Snapshot): void => {
     shown = snapshot.visits.find((visit) => visit.id === draft?.id)
     if (!shown) return
-    const status = getStatus(shown, { nowMs: Date.now(), isOnline: navigator.onLine })
+    const status = getStatus(shown)
     if (done.dataset['look'] !== status.look) badge.replaceChildren(icon(status.look))
     done.dataset['look'] = status.look
     setText(byId('done-title', HTMLElement), status.label)
-    setText(byId('done-what', HTMLElement), `${shown.site}, ${formatMinutes(shown.minutes)}`)
+    setText(byId('done-what', HTMLElement), `${getSiteName(shown.customer)}, ${formatMinutes(shown.minutes)}`)
     setText(byId('done-more', HTMLElement), status.detail)
     const hadFocus = document.activeElement === withdraw
     withdraw.hidden = status.canWithdraw !== true

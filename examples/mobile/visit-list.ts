@@ -1,11 +1,12 @@
 /** The list of visits. Rows are updated in place, so that they keep their focus and stay expanded. */
+import { getSiteName } from './accounts.ts'
 import { byId, element, icon, setText } from './dom.ts'
 import { formatDay, formatMinutes, getStatus, formatTime } from './labels.ts'
-import type { Status } from './labels.ts'
+import type { Snapshot } from './session.ts'
 import type { Visit } from './visits.ts'
 
 export interface VisitList {
-  show(visits: readonly Visit[]): void
+  show(snapshot: Snapshot): void
 }
 
 export interface VisitActions {
@@ -23,8 +24,8 @@ export function setUpVisitList(actions: VisitActions): VisitList {
   const empty = byId('no-visits', HTMLElement)
   const items = new Map<string, Item>()
   return {
-    show(visits) {
-      empty.hidden = visits.length > 0
+    show({ visits, phase }) {
+      empty.hidden = visits.length > 0 || phase !== 'known'
       const nowMs = Date.now()
       const groups = new Map<string, Visit[]>()
       for (const visit of visits) {
@@ -36,14 +37,14 @@ export function setUpVisitList(actions: VisitActions): VisitList {
         setChildren(
           section.list,
           visits.map((visit) => {
-            let item = items.get(visit.entry.operationId)
-            if (!item) items.set(visit.entry.operationId, (item = createItem(visit, actions)))
+            let item = items.get(visit.id)
+            if (!item) items.set(visit.id, (item = createItem(visit, actions)))
             item.show(visit)
             return item.node
           }),
         )
         const total = visits
-          .filter((visit) => !['refused', 'withdrawn'].includes(getCurrentStatus(visit).look))
+          .filter(({ status }) => status !== 'rejected' && status !== 'withdrawn')
           .reduce((sum, visit) => sum + visit.minutes, 0)
         setText(section.total, formatMinutes(total))
         return section.node
@@ -77,15 +78,10 @@ function setChildren(parent: Element, nodes: readonly Element[]): void {
   while (parent.children.length > nodes.length) parent.lastElementChild?.remove()
 }
 
-function getCurrentStatus(visit: Visit): Status {
-  return getStatus(visit, { nowMs: Date.now(), isOnline: navigator.onLine })
-}
-
-function createItem({ endedAtMs, minutes, site }: Visit, actions: VisitActions): Item {
+function createItem({ endedAtMs, minutes, customer }: Visit, actions: VisitActions): Item {
   const badge = element('span', { class: 'badge' })
   const label = element('span', { class: 'status-label' })
   const more = element('p', {})
-  const facts = element('p', { class: 'facts' })
   const withdraw = element('button', { type: 'button', class: 'quiet' }, 'Withdraw')
   const again = element('button', { type: 'button', class: 'quiet' }, 'Send again')
   const summary = element(
@@ -95,7 +91,7 @@ function createItem({ endedAtMs, minutes, site }: Visit, actions: VisitActions):
     element(
       'span',
       { class: 'what' },
-      element('span', { class: 'site' }, site),
+      element('span', { class: 'site' }, getSiteName(customer)),
       element('span', { class: 'minutes' }, formatMinutes(minutes)),
       element('span', { class: 'when' }, `${formatTime(endedAtMs)} · `, label),
     ),
@@ -104,7 +100,7 @@ function createItem({ endedAtMs, minutes, site }: Visit, actions: VisitActions):
   const node = element(
     'li',
     {},
-    element('details', { name: 'visit' }, summary, element('div', { class: 'more' }, more, facts, withdraw, again)),
+    element('details', { name: 'visit' }, summary, element('div', { class: 'more' }, more, withdraw, again)),
   )
   let shown: Visit | undefined
   withdraw.addEventListener('click', () => shown && actions.withdraw(shown))
@@ -113,13 +109,11 @@ function createItem({ endedAtMs, minutes, site }: Visit, actions: VisitActions):
     node,
     show(visit) {
       shown = visit
-      const now = getCurrentStatus(visit)
+      const now = getStatus(visit)
       if (node.dataset['look'] !== now.look) badge.replaceChildren(icon(now.look))
       node.dataset['look'] = now.look
       setText(label, now.label)
       setText(more, now.detail)
-      const attempts = visit.entry.attemptsBegun
-      setText(facts, `${attempts} ${attempts === 1 ? 'attempt' : 'attempts'}`)
       const pressed = [withdraw, again].find((button) => button === document.activeElement)
       withdraw.hidden = now.canWithdraw !== true
       again.hidden = now.canSendAgain !== true

@@ -1,22 +1,24 @@
-/** Records visits and lists them. The list comes from the journal. */
-import type { BillingClient } from 'billonce'
-import { listEntries } from 'billonce/admin'
-import type { EntryView } from 'billonce/admin'
-import type { Site } from './accounts.ts'
+/** Records visits, and lists them from the waiting store and the app's own history. */
+import type { BillingClient, SentRequest } from 'billonce'
+import type { WaitingStatus, WaitingWrite } from 'billonce/browser'
+
+export const METER = 'service-minutes'
 
 export interface NewVisit {
-  /** A random ID. It and `endedAtMs` stay the same if the form is submitted again, so the visit is billed once. */
+  /** The operation ID. It and `endedAtMs` stay the same if the form is submitted again, so the visit is billed once. */
   readonly id: string
   readonly endedAtMs: number
   readonly customer: string
   readonly minutes: number
 }
 
-export interface Visit extends NewVisit {
-  readonly site: string
-  /** The latest revision. */
-  readonly entry: EntryView
-}
+export type Visit = NewVisit &
+  (
+    | { readonly status: Exclude<WaitingStatus, 'stuck'> | 'withdrawn' }
+    | { readonly status: 'stuck'; readonly key: string }
+    | { readonly status: 'rejected'; readonly message: string }
+    | { readonly status: 'booked'; readonly receiptId: string }
+  )
 
 /** Resolves once the visit is on disk. It is sent in the background. */
 export async function recordVisit(
@@ -24,25 +26,40 @@ export async function recordVisit(
   { id, endedAtMs, customer, minutes }: NewVisit,
 ): Promise<void> {
   await billing.recordUsage(
-    { meter: 'service-minutes', quantity: minutes, customer, occurredAt: new Date(endedAtMs) },
-    { operationId: `visit:${customer}:${id}`, background: true },
+    { meter: METER, quantity: minutes, customer, occurredAt: new Date(endedAtMs) },
+    { operationId: id, background: true },
   )
 }
 
-/** All visits in any state, newest first. */
-export async function listVisits(billing: BillingClient, sites: readonly Site[]): Promise<readonly Visit[]> {
-  const visits = new Map<string, Visit>()
-  for await (const entry of listEntries(billing, { kind: 'usage' })) {
-    if ((visits.get(entry.operationId)?.entry.revision ?? 0) > entry.revision) continue
-    const [, customer = '', id = ''] = entry.operationId.split(':')
-    visits.set(entry.operationId, {
-      id,
-      customer,
-      site: sites.find((site) => site.customer === customer)?.name ?? customer,
-      minutes: Number(entry.quantity),
-      endedAtMs: entry.eventAtMs ?? entry.namedAtMs,
-      entry,
-    })
-  }
-  return [...visits.values()].sort((a, b) => b.endedAtMs - a.endedAtMs)
+export function parseVisit(id: string, { body }: SentRequest): NewVisit {
+  return { id, endedAtMs: Date.parse(body.occurredAt), customer: body.customer, minutes: Number(body.quantity) }
+}
+
+/** Turns a row of the waiting store into a visit. A stuck one is looked up, because the user can resend a rejection. */
+export async function readWaitingVisit(billing: BillingClient, write: WaitingWrite): Promise<Visit> {
+  const visit = parseVisit(write.operationId, write.request)
+  if (write.status !== 'stuck') return { ...visit, status: write.status }
+
+  // If the journal fails, the store reports it, and "stuck" is still true.
+  const outcome = await billing.find({ key: write.key }).catch(() => undefined)
+  if (outcome?.status !== 'rejected') return { ...visit, status: 'stuck', key: write.key }
+
+  return { ...visit, status: 'rejected', message: outcome.rejection.message ?? 'The server gave no reason.' }
+}
+
+/** Returns each visit once, newest first. */
+export function mergeVisits(shown: readonly Visit[], waiting: readonly Visit[], history: readonly Visit[]): Visit[] {
+  // A booked visit leaves the store before `onSettled` adds it to the history. Keep its row, or it would blink.
+  const visits = [...shown.filter(isWaiting), ...waiting, ...history]
+  const latestById = new Map(visits.map((visit) => [visit.id, visit]))
+  return [...latestById.values()].sort((a, b) => b.endedAtMs - a.endedAtMs)
+}
+
+/** Whether a result is still expected. */
+export function isWaiting({ status }: Visit): boolean {
+  return status === 'saved' || status === 'needs-sign-in' || status === 'accepted'
+}
+
+export function needsAttention({ status }: Visit): boolean {
+  return status === 'stuck' || status === 'rejected'
 }

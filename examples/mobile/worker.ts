@@ -2,7 +2,6 @@
 import { resumeOnSync } from 'billonce/service-worker'
 import { getSignedInAccount } from './auth.ts'
 import { createBilling } from './billing.ts'
-import { broadcastChange } from './broadcast.ts'
 
 /** Injected by the build: the app's files, relative to this script, and their hash. */
 declare const SHELL: { readonly version: string; readonly files: readonly string[] }
@@ -58,10 +57,5 @@ async function fromCache(file: string, request: Request): Promise<Response> {
 
 resumeOnSync(async () => {
   const account = await getSignedInAccount()
-  if (!account) return undefined
-  const billing = createBilling(account.scope, broadcastChange)
-  billing.subscribe(({ type }) => {
-    if (type === 'state' || type === 'held' || type === 'delivery-ended') broadcastChange()
-  })
-  return billing
+  return account && createBilling(account.scope)
 })

@@ -127,10 +127,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await record(browser, sites)
     const { bar, words } = await browser.run(shown)
     expect(bar).toMatch(/^5 waiting, the oldest since \d\d:\d\d · offline$/)
-    expect(words).toHaveLength(6)
-    // Chromium itself is online, so Background Sync wakes the service worker at once. Its requests fail.
-    const waits = engine === 'chromium' ? /^(Saved on this phone|Sending|Being checked)$/ : /^Saved on this phone$/
-    for (const word of words.slice(0, 5)) expect(word).toMatch(waits)
+    expect(words).toEqual([...times(5, 'Saved on this phone'), 'Recorded'])
     expect(receiver.ledger.requests).toHaveLength(0)
 
     await browser.kill()
@@ -138,12 +135,11 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.launch()
     // The service worker has cached the app, so it still opens.
     await browser.run(openApp, { isOnline: false, isControlled: true })
-    expect((await browser.run(shown)).bar).toMatch(/^5 waiting/)
+    await expect.poll(async () => (await browser.run(shown)).bar, settled).toMatch(/^5 waiting/)
 
     round.network = 'there'
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await expect.poll(() => readLabels(browser), settled).toEqual(times(6, 'Recorded'))
-    // The bar and the list come from two reads of the journal, so the bar can be one refresh behind.
     await expect.poll(async () => (await browser.run(shown)).bar, settled).toBe('Nothing waiting · online')
     const { effects } = receiver.ledger
     expect(effects).toHaveLength(5)
@@ -166,7 +162,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     round.network = 'loses replies'
     await record(browser, ['Harbour Mill'])
     await expect.poll(() => receiver.ledger.effects.length, settled).toBe(1)
-    await expect.poll(() => readLabels(browser), settled).toEqual(['Being checked'])
+    await expect.poll(() => readLabels(browser), settled).toEqual(['Saved on this phone'])
 
     await browser.kill()
     round.network = 'there'

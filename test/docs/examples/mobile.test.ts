@@ -87,6 +87,14 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
   const labels = () => page.locator('.day li .status-label').allTextContents()
   const booked = () => page.locator('.tile .booked:not(:empty)').allTextContents()
   const effects = () => app.api.receiver.ledger.effects
+  /** The list looks the same before and after a failed attempt, so this waits for the request itself. */
+  const recordUnreachable = async (site: string, minutes: number): Promise<void> => {
+    app.api.setFault({ name: 'unreachable', on: true })
+    await Promise.all([
+      context.waitForEvent('requestfailed', (request) => request.method() === 'POST'),
+      record(site, minutes),
+    ])
+  }
   const devTools = (): Promise<CDPSession> => context.newCDPSession(page)
 
   test('starts with one command', { tags: 'long' }, async () => {
@@ -190,12 +198,11 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(effects()).toHaveLength(1)
   })
 
-  test('shows that the API is unreachable, and delivers on "Try now"', { tags: 'long' }, async () => {
+  test('keeps a visit while the API is unreachable, and delivers on "Try now"', { tags: 'long' }, async () => {
     await signIn()
-    app.api.setFault({ name: 'unreachable', on: true })
-    await record('Harbour Mill', 45)
-    await eventually(labels).toEqual(['Being checked'])
-    await eventually(bar).toMatch(/^1 waiting, the oldest since \d\d:\d\d · no response$/)
+    await recordUnreachable('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Saved on this phone'])
+    await eventually(bar).toMatch(/^1 waiting, the oldest since \d\d:\d\d · online$/)
     app.api.setFault({ name: 'unreachable', on: false })
     // Background delivery may be faster, and then the button is gone.
     await button('Try now')
@@ -220,16 +227,18 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
 
   test('sends her to support if a visit is rejected after an unclear attempt', { tags: 'long' }, async () => {
     await signIn()
-    app.api.setFault({ name: 'unreachable', on: true })
-    await record('Harbour Mill', 45)
-    await eventually(labels).toEqual(['Being checked'])
+    await recordUnreachable('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Saved on this phone'])
     // Unlike its 400, the API does not store a 422 under the key.
     app.api.receiver.faults.add(status(422, { body: { error: { code: 'invalid' } } }))
     app.api.setFault({ name: 'unreachable', on: false })
     await page.reload()
     await eventually(labels).toEqual(['Contact support'])
     await page.locator('.day summary').click()
-    expect(await page.locator('.day li').textContent()).toContain('an earlier attempt may be recorded')
+    expect(await page.locator('.day li').textContent()).toContain('It may be recorded, so do not enter it again')
+    expect(await button('Send again').count()).toBe(0)
+    await eventually(bar).toBe('1 needs attention · online')
+    await page.screenshot({ path: join(pictures, 'stuck.png'), fullPage: true })
   })
 
   test('asks the user to sign in after a 401, and then sends the visit', async () => {
@@ -240,10 +249,65 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await page.screenshot({ path: join(pictures, 'sign-in-to-send.png'), fullPage: true })
     expect(effects()).toHaveLength(0)
 
+    await button('Sign in').click()
+    await button(/Jonas/).waitFor()
     app.api.receiver.reset()
-    await page.reload()
+    await signIn()
     await eventually(labels).toEqual(['Recorded'])
     expect(effects()).toHaveLength(1)
+  })
+
+  test('keeps listing a visit that is rejected a second time', { tags: 'long' }, async () => {
+    await signIn()
+    app.api.setFault({ name: 'reject', on: true })
+    await record('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Not accepted'])
+
+    app.api.receiver.faults.add(status(400, { body: { error: { code: 'closed', message: 'The site is closed.' } } }))
+    await page.locator('.day summary').click()
+    await button('Send again').click()
+    await page.locator('.day').getByText('The site is closed.').waitFor()
+
+    await page.reload()
+    await eventually(bar).toBe('1 needs attention · online')
+    expect([await labels(), effects()]).toEqual([['Not accepted'], []])
+  })
+
+  test('does not show an accepted visit as booked', { tags: 'long' }, async () => {
+    await signIn()
+    app.api.receiver.faults.add(status(200, { body: { id: 'use_1', status: 'processing' } }))
+    await record('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Being processed'])
+    expect(await bar()).toMatch(/^1 waiting/)
+    expect(await booked()).toEqual([])
+    await page.screenshot({ path: join(pictures, 'accepted.png') })
+  })
+
+  test("shows another tab's visit, and keeps its row when it is booked", { tags: 'long' }, async () => {
+    await signIn()
+    const first = page
+    page = await open()
+    await context.setOffline(true)
+    await record('Harbour Mill', 45)
+    await page.close()
+    page = first
+    await eventually(labels).toEqual(['Saved on this phone'])
+
+    // A row that is removed, even for a moment, loses the focus.
+    await page.locator('.day summary').focus()
+    await context.setOffline(false)
+    await eventually(labels).toEqual(['Recorded'])
+    expect(await page.locator('.day summary:focus').count()).toBe(1)
+    expect(effects()).toHaveLength(1)
+  })
+
+  test('explains that a visit which may have arrived cannot be withdrawn', { tags: 'long' }, async () => {
+    await signIn()
+    await recordUnreachable('Harbour Mill', 45)
+    await button('Withdraw').click()
+    await page.getByRole('dialog').getByText('It may have reached the office already.').waitFor()
+    expect(await labels()).toEqual(['Saved on this phone'])
+    await page.screenshot({ path: join(pictures, 'not-withdrawn.png'), animations: 'disabled' })
   })
 
   test('never sends a queued visit that the user has withdrawn', { tags: 'long' }, async () => {
@@ -348,16 +412,18 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
 
   test('sends only one visit while the API is unreachable, and keeps the others unsent across a reload', async () => {
     await signIn()
-    app.api.setFault({ name: 'unreachable', on: true })
-    await record('Harbour Mill', 45)
-    await eventually(labels).toEqual(['Being checked'])
+    await recordUnreachable('Harbour Mill', 45)
+    await eventually(labels).toEqual(['Saved on this phone'])
     await page.reload()
     await record('Linden Court', 20)
-    await page.locator('#done-more', { hasText: 'It is sent when there is a network.' }).waitFor()
-    await eventually(labels).toEqual(['Saved on this phone', 'Being checked'])
+    await eventually(labels).toEqual(['Saved on this phone', 'Saved on this phone'])
+    // Only an unsent visit can be withdrawn.
+    await record('Quay Baths', 10)
+    await page.locator('#done-withdraw').click()
+    await eventually(labels).toContain('Withdrawn')
     app.api.setFault({ name: 'unreachable', on: false })
     await page.reload()
-    await eventually(labels).toEqual(['Recorded', 'Recorded'])
+    await eventually(labels).toEqual(['Withdrawn', 'Recorded', 'Recorded'])
     expect(effects()).toHaveLength(2)
   })
 
@@ -376,6 +442,8 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     await eventually(bar).toBe('The browser’s storage is unavailable: nothing can be recorded or sent')
     await button(/^Record /).click()
     await page.getByRole('alert').filter({ hasText: 'It could not be saved' }).waitFor()
+    expect(await page.locator('#no-visits').isVisible()).toBe(false)
+    await page.screenshot({ path: join(pictures, 'no-storage.png') })
     expect(effects()).toHaveLength(0)
     await page.evaluate(() => localStorage.removeItem('broken'))
     await button(/^Record /).click()
@@ -456,7 +524,7 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
     expect(await page.evaluate(() => document.activeElement?.id)).toBe('next')
     await tabTo(/Linden Court.*35 min/)
     await page.keyboard.press('Enter')
-    await page.getByText('1 attempt').waitFor()
+    await page.locator('.day').getByText('The office has it.').waitFor()
     expect(effects().map(({ params }) => params['customer'])).toEqual(['linden-court'])
 
     // A button that goes when it was pressed leaves the focus on its visit, and one that signs out at the beginning.
@@ -541,9 +609,8 @@ describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () =
         app.api.setFault({ name: 'reject', on: true })
         await record('Quay Baths', 25)
         await eventually(labels).toEqual(['Not accepted', 'Recorded'])
-        app.api.setFault({ name: 'unreachable', on: true })
-        await record('Linden Court', 75)
-        await eventually(labels).toContain('Being checked')
+        await recordUnreachable('Linden Court', 75)
+        await eventually(labels).toContain('Saved on this phone')
         await look('4-no-response')
         await context.setOffline(true)
         await record('St Anne', 20)
