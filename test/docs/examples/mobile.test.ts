@@ -16,6 +16,7 @@ import type { BrowserContext, CDPSession, Page } from 'playwright'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { startApp } from '../../../examples/mobile/serve.ts'
 import type { RunningApp } from '../../../examples/mobile/serve.ts'
+import { mergeVisits } from '../../../examples/mobile/visits.ts'
 import { chromiumArgs, findBrowser } from '../../support/browsers.ts'
 import { repositoryRoot } from '../../support/bundle.ts'
 import { nodeArguments } from '../../support/node-program.ts'
@@ -31,6 +32,14 @@ let app: RunningApp
 let profile = ''
 let context: BrowserContext
 let page: Page
+
+test('keeps a visit that has left the waiting store until the history has it', () => {
+  const saved = { id: 'v1', endedAtMs: 0, customer: 'museum', minutes: 5, status: 'saved' } as const
+  const booked = { ...saved, status: 'booked', receiptId: 'us_1' } as const
+
+  expect(mergeVisits([saved], [], [])).toEqual([saved])
+  expect(mergeVisits([saved], [saved], [booked])).toEqual([booked])
+})
 
 describe.skipIf(found === undefined)('the mobile app', { timeout: 90_000 }, () => {
   beforeAll(async () => {
