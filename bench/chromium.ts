@@ -9,6 +9,8 @@ import { chromiumArgs, findBrowser } from '../test/support/browsers.ts'
 interface ModuleInPage {
   /** Evaluates a call of one of the module's exports, such as `fill(100)`. */
   readonly call: <T>(code: string) => Promise<T>
+  /** The CPU time of all the browser's processes so far, because IndexedDB works outside the page's process. */
+  readonly readCpuMs: () => Promise<number>
   readonly close: () => Promise<void>
 }
 
@@ -36,6 +38,12 @@ export async function openInChromium(contents: string): Promise<ModuleInPage> {
   await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`)
   return {
     call: (code) => page.evaluate(`import('/module.js').then((module) => module.${code})`),
+    async readCpuMs() {
+      const session = await context.browser()!.newBrowserCDPSession()
+      const { processInfo } = await session.send('SystemInfo.getProcessInfo')
+      await session.detach()
+      return processInfo.reduce((sum, { cpuTime }) => sum + cpuTime * 1000, 0)
+    },
     async close() {
       await context.close()
       server.close()

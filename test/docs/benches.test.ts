@@ -14,7 +14,7 @@ import { lacksPostgres } from '../support/postgres.ts'
 const folder = join(repositoryRoot, 'bench')
 const benches = readdirSync(folder)
   .filter((name) => name.endsWith('.bench.ts') && !lacksPostgres(join(folder, name)) && !lacksMongo(join(folder, name)))
-  .filter((name) => !['handlers.bench.ts', 'page.bench.ts', 'scan.bench.ts'].includes(name) || findBrowser('chromium'))
+  .filter((name) => !/^(handlers|page|scan|waiting)\./.test(name) || findBrowser('chromium'))
   .filter((name) => name !== 'limits.bench.ts' || findNginx())
 
 /** Long enough for a machine that is busy with other tests. */
