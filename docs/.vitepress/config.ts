@@ -133,6 +133,7 @@ export default defineConfig({
           { text: 'Glossary', link: '/glossary' },
           { text: 'Runtimes, costs and versions', link: '/runtimes' },
           { text: 'Upgrading', link: '/upgrading' },
+          { text: 'Upgrading older versions', link: '/upgrading-older' },
           { text: 'Comparison', link: '/comparison' },
           { text: 'Benchmarks', link: '/bench/README' },
           { text: 'Changelog', link: '/CHANGELOG' },
