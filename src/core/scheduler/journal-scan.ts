@@ -45,6 +45,7 @@ export class JournalScan {
   ): AsyncGenerator<readonly DeliverableEntry[]> {
     const { journal, receiver } = this.#context
     const kinds = receiver.listKinds()
+
     const read = (after = from): Promise<Page> => {
       this.lastPage = after
       const lease = getLease?.()
@@ -55,9 +56,11 @@ export class JournalScan {
         holdMs: journal.settings.leaseMs,
         kinds,
       }
+
       const limit = Math.min(getPageSize(this.found), from ? TAIL_PAGE_SIZE + this.found : Infinity)
       return journal.store.listDeliverable(journal.place, limit, after, taking)
     }
+
     for await (const { entries, left, next, unreadable } of journal.listPages('list', read)) {
       const unknown = entries.filter((entry) => !receiver.findDefinition(entry))
       this.unknownKinds += (left?.strange ?? 0) + unknown.length
@@ -66,6 +69,7 @@ export class JournalScan {
       this.unreadable += unreadable
       this.found += entries.length
       this.#hasNextPage = next !== undefined
+
       yield entries.filter(isDeliverable)
       if (journal.closing.aborted) return
     }

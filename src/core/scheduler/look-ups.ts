@@ -37,6 +37,7 @@ export class LookUpSchedule {
   takeDueAgeMs(): number {
     const minute = Math.floor((this.#clock.nowMs() - this.#beganAtMs) / MINUTE_MS)
     if (minute === this.#minute) return 0
+
     // The highest bit that has changed is the longest interval that has ended, even if the process was frozen meanwhile.
     const intervalMinutes = 2 ** (31 - Math.clz32(minute ^ this.#minute))
     this.#minute = minute
@@ -81,6 +82,7 @@ export class LookUpQueue {
     const read = (after?: string): Promise<Page> =>
       store.listNewest?.(filter, after ? getPageSize(due.length) : FIRST_PAGE_SIZE, after) ??
       store.list(filter, getPageSize(due.length), after)
+
     try {
       for await (const { entries } of journal.listPages('list', read)) {
         const young = entries.filter(({ namedAtMs }) => journal.clock.nowMs() - namedAtMs < maxAgeMs)
@@ -90,6 +92,7 @@ export class LookUpQueue {
     } catch {
       // The failure was emitted as an event.
     }
+
     this.add(due, maxAgeMs < Infinity, signal)
   }
 
@@ -97,6 +100,7 @@ export class LookUpQueue {
   add(entries: readonly JournalEntry[], isRepeat: boolean, signal: AbortSignal): void {
     const { receiver, throttle } = this.#context
     if (signal.aborted) return
+
     const items = new Map(this.#items.map((item) => [item.key, item]))
     for (const entry of entries) {
       const { key, namedAtMs, state } = entry
@@ -106,6 +110,7 @@ export class LookUpQueue {
     this.#items = [...items.values()].sort(
       (a, b) => Number(a.isAccepted) - Number(b.isAccepted) || a.namedAtMs - b.namedAtMs,
     )
+
     this.#signal = signal
     if (!this.#isRunning)
       void forEachConcurrent(this.#takeEach(), throttle.maxConcurrency, (item) => this.#lookUp(item))
@@ -115,18 +120,22 @@ export class LookUpQueue {
     const { lookUpPause, runtime } = this.#context.receiver
     let peak = 0
     this.#isRunning = true
+
     while (this.#signal?.aborted === false) {
       peak = Math.max(peak, this.#items.length)
       const item = this.#items.pop()
       if (item) yield item
+
       const next = this.#items.at(-1)
       if (!next) break
+
       // Shorten the gaps if that is needed to reach all `accepted` entries well before they are due again.
       const withinMs = Math.min(Math.max(MINUTE_MS, (runtime.nowMs() - next.namedAtMs) / 8), HOUR_MS)
       const maxMs = next.isAccepted ? Math.min(MAX_GAP_MS, withinMs / peak) : MAX_GAP_MS
       await runtime.sleep(runtime.random() * maxMs, this.#signal, 'idle')
       if (lookUpPause.remainingMs > 0) await runtime.sleep(lookUpPause.remainingMs, this.#signal, 'idle')
     }
+
     this.#isRunning = false
   }
 
@@ -137,9 +146,11 @@ export class LookUpQueue {
       const finding = await receiver.lookUp(entry)
       return isRepeat && finding.found === 'nothing' ? { found: 'unclear' } : finding
     }
+
     // A webhook or another process may have settled the entry while it was queued.
     const entry = await journal.get(key).catch(() => undefined)
     if (!entry || !needsEvidence(entry) || this.#signal?.aborted) return
+
     // Checked here and not when it is queued. A form that is late in a long queue would otherwise miss every other round.
     if (!receiver.isResting(entry)) await reconcileEntry(this.#context, entry, { lookUp })
   }

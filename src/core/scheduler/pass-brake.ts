@@ -64,15 +64,18 @@ export class PassBrake {
     const { runtime } = receiver
     const levels = listLevels(entry)
     if (isTest) this.#testsLeft -= 1
+
     for (;;) {
       const nowMs = runtime.monotonicMs()
       const full = levels.map(({ id }) => this.#groups.get(id)).findLast((group) => group && isFull(group, nowMs))
       if (!full || isTest) break
       // An error arrives sooner than a receipt, so the writes in flight may still show that the server works.
       if (full.inFlight === 0) return undefined
+
       const ended = new Promise<void>((resolve) => this.#waiting.push(resolve))
       await raceDeadline(runtime, ended, nowMs < full.cautiousUntilMs ? full.cautiousUntilMs : Infinity)
     }
+
     // Writes without a key, and those of an `apiDialect`, stop even at a server that has long worked.
     const canStop = !entry.keyed || receiver.findDialect(entry)?.lacksKind !== undefined
     const joined = levels.map(({ id, member }, index) => {
@@ -83,6 +86,7 @@ export class PassBrake {
       group.inFlight += 1
       return { id, member, group, isKind }
     })
+
     return (result) => {
       for (const { id, member, group, isKind } of joined) {
         group.inFlight -= 1
@@ -92,9 +96,11 @@ export class PassBrake {
           group.cautiousUntilMs = 0
           if (isTest) this.#testsLeft = MAX_TESTS
         }
+
         // Memory must not grow with the number of customers.
         if (!isKind && group.inFlight + group.stopped.size === 0) this.#groups.delete(id)
       }
+
       for (const wake of this.#waiting.splice(0)) wake()
     }
   }

@@ -109,6 +109,7 @@ export class PassPacer {
   recordEarlierSuccess(wallMs: number, entry?: JournalEntry): void {
     const atMs = Math.min(this.#beganAtMs, this.#clock.monotonicMs() + wallMs - this.#clock.nowMs())
     if (atMs <= Math.max(this.#succeededAtMs, this.#beganAtMs - MAX_LIMIT_WINDOW_MS)) return
+
     this.#succeededAtMs = atMs
     this.#earlierSuccessWallMs = wallMs
     if (entry) this.#servedCustomers.add(identifyCustomer(entry))
@@ -119,11 +120,13 @@ export class PassPacer {
     const { key, scope, attempts } = entry
     const limited = this.#limited.get(key)
     if (limited && this.shouldRetry(key)) await this.#sleepUntil(limited.dueAtMs, journal)
+
     const isDue = !isDeliverable(entry) || entry.notBeforeMs <= this.#clock.nowMs()
     const wasLimited = isLimitResponse(attempts.at(-1))
     // Each tenant may have a limit of its own, so one that has met none does not wait.
     const isPaced = (): boolean => wasLimited || (this.#phase === 'pacing' && this.#limitedScopes.has(scope))
     if (!isDue || !isPaced()) return this.#beginTurn(false)
+
     this.onPaced?.()
     const sleepUntil = async (atMs: number, changed: Promise<true>): Promise<boolean> =>
       isPaced() && this.#clock.monotonicMs() < this.#givesUpAtMs && (await this.#sleepUntil(atMs, journal, changed))
@@ -150,28 +153,34 @@ export class PassPacer {
     this.#limited.delete(entry.key)
     this.#getPace(entry.scope).spacing.wake()
     this.#spacing.wake()
+
     if (isSettledByResponse(entry)) {
       this.#servedCustomers.add(identifyCustomer(entry))
       this.#speedUp(entry.scope, turn?.number)
     }
+
     const askedMs = isDeliverable(entry) ? entry.notBeforeMs - this.#clock.nowMs() : 0
     if (lacksCredentials || !isLimitResponse(entry.attempts.at(-1)) || askedMs > MAX_LIMIT_WINDOW_MS) return false
     this.#limitedScopes.add(entry.scope)
+
     const wasSingledOut = this.#wasSingledOut(entry)
     // The quota may belong to something other than the customer, so this customer's successes prove nothing.
     if (wasSingledOut) this.#servedCustomers.delete(identifyCustomer(entry))
     const mayHaveOwnLimit = wasSingledOut || entry.attempts.filter(isLimitResponse).length > MAX_LIMITED_BY_CHANCE
     if (!previous && !mayHaveOwnLimit)
       this.#newlyLimited.push({ turn: turn?.number ?? this.#turns, customer: identifyCustomer(entry) })
+
     this.#excess += 1
     if (this.#phase === 'full-speed' && this.#excess > MAX_EXCESS) this.#phase = 'pacing'
     const isPaced = hasSent && turn?.isPaced === true
     if (isPaced) this.#slowDown(entry.scope, mayHaveOwnLimit || previous?.isPaced === true)
+
     // The delay doubles for as long as nothing succeeds.
     const backoffMs = Math.min(MAX_GAP_MS, this.#breakMs)
     const delayMs = Math.max(askedMs, backoffMs, MIN_RETRY_DELAY_MS)
     const { deadlineMs, endsAtMs } = this.#limits
     if (!isDeliverable(entry) || delayMs > deadlineMs || nowMs + delayMs >= endsAtMs) return false
+
     this.#limited.set(entry.key, { atMs: nowMs, dueAtMs: nowMs + delayMs, isPaced })
     return true
   }
@@ -189,6 +198,7 @@ export class PassPacer {
   /** From when a 429 or 503 no longer counts as a rate limit, unless a write succeeds first. */
   get #givesUpAtMs(): number {
     if (this.#succeededAtMs === -Infinity) return this.#beganAtMs + PATIENCE_MS
+
     const windowMs = this.#isLimitShared
       ? Infinity
       : Math.max(2 * this.#longestBreakMs, PATIENCE_MS * this.#newlyLimited.length)
@@ -202,6 +212,7 @@ export class PassPacer {
   get #isLimitShared(): boolean {
     const [first] = this.#newlyLimited
     if (!first) return false
+
     return (
       this.#servedCustomers.has(first.customer) ||
       this.#newlyLimited.some(({ customer }) => customer !== first.customer)
@@ -228,6 +239,7 @@ export class PassPacer {
     this.#succeededAtMs = this.#clock.monotonicMs()
     this.#excess = Math.max(0, this.#excess - 2)
     this.#newlyLimited = this.#newlyLimited.filter((limited) => limited.turn > turn)
+
     const pace = this.#getPace(scope)
     pace.resultAtMs = this.#succeededAtMs
     pace.timesSingledOut = 0
@@ -241,8 +253,10 @@ export class PassPacer {
     // that scope slows down.
     if (this.#succeededAtMs > pace.resultAtMs) pace.timesSingledOut += 1
     pace.resultAtMs = this.#clock.monotonicMs()
+
     if (pace.timesSingledOut > 0) pace.spacing.slowDown(isRepeat)
     if (pace.timesSingledOut <= MAX_LIMITED_BY_CHANCE) this.#spacing.slowDown(isRepeat)
+
     // A pass with a time limit keeps most of it for the sweep.
     if (this.#breakMs >= Math.min(SWEEP_AFTER_MS, (this.#limits.endsAtMs - this.#beganAtMs) / 4))
       this.#phase = 'sweeping'
@@ -252,9 +266,11 @@ export class PassPacer {
   async #sleepUntil(atMs: number, { closing }: Journal, changed = new Promise<true>(() => {})): Promise<boolean> {
     const { endsAtMs, signal } = this.#limits
     if (closing.aborted) return false
+
     let stop!: () => void
     const closed = new Promise<false>((resolve) => (stop = () => resolve(false)))
     closing.addEventListener('abort', stop)
+
     const isChanged = await raceDeadline(this.#clock, Promise.race([changed, closed]), Math.min(atMs, endsAtMs), signal)
     closing.removeEventListener('abort', stop)
     return isChanged === true

@@ -47,6 +47,7 @@ export class RequestSpacing {
         const turnAtMs = this.#sentAtMs + Math.floor(this.#gapMs * (this.#isNearMiss ? NEAR_MISS_SHARE : 1))
         if (!(await sleepUntil(turnAtMs, new Promise((resolve) => (this.#wake = () => resolve(true)))))) break
       }
+
       await waitFurther?.()
       this.#sentAtMs = this.#clock.monotonicMs()
       this.#isNearMiss = false
@@ -63,6 +64,7 @@ export class RequestSpacing {
     this.#succeededAtMs = this.#clock.monotonicMs()
     this.#successes += 1
     this.#streak += 1
+
     this.#gapMs *= GAP_DECAY
     if (this.#streak >= MIN_STREAK) this.#gapMs = Math.min(this.#gapMs, Math.max(this.#meanGapMs, this.#gapMs / 2))
   }
@@ -71,6 +73,7 @@ export class RequestSpacing {
   slowDown(isRepeat: boolean): void {
     this.#isNearMiss = this.#streak > 0
     this.#streak = 0
+
     // The gap grows only as far as the successes have been apart. Otherwise the 429s of one round of concurrent requests,
     // which is large with many scopes, would widen it to seconds at once.
     const breakMs = isRepeat ? 0 : this.#clock.monotonicMs() - this.#succeededAtMs

@@ -78,10 +78,12 @@ export class SendQueue {
    */
   add(entry: DeliverableEntry, nowMs: number, dueAtMs: number = entry.nextAttemptAtMs): void {
     const { key, version, attemptsBegun: attempts, notBeforeMs } = entry
+
     // After the clock was set back, the entry's times are corrected by its next delivery.
     if (getClockSetBackMs(entry, nowMs) > 0) dueAtMs = nowMs
     else if (version <= (this.items.get(key)?.version ?? 0)) return
     if (attempts > 1) this.#isByWaiting = !this.#isByWaiting
+
     const expiryMs = getExpiryMs(entry)
     this.put(nowMs, {
       ...getOrigin(entry),
@@ -109,6 +111,7 @@ export class SendQueue {
 
   #place(nowMs: number, item: QueueItem): void {
     if (item.attempts === 0 && item.dueAtMs <= nowMs) return this.#placeFirstAttempt(item)
+
     this.#waiting.push(item)
     const intervalMs = Math.max(SORT_INTERVAL_MS, SORT_INTERVAL_PER_ITEM_MS * this.items.size)
     this.nextDueAtMs = Math.min(this.nextDueAtMs, Math.max(item.dueAtMs, nowMs + intervalMs))
@@ -173,6 +176,7 @@ export class SendQueue {
       const rank = item && this.#isCurrent(item) ? getRank(item) : Infinity
       if (rank < (best?.rank ?? Infinity)) best = { index, rank }
     }
+
     if (best) due.push(...due.splice(best.index, 1))
     return this.takeNewest()
   }
@@ -197,10 +201,12 @@ export class SendQueue {
     const retries = this.#due.retry.filter(this.#isCurrent)
     this.#waiting = []
     this.nextDueAtMs = Infinity
+
     for (const item of waiting) {
       if (item.attempts > 0 && item.dueAtMs <= nowMs) retries.push(item)
       else this.#place(nowMs, item)
     }
+
     this.#byWaiting = retries.sort((a, b) => a.sinceMs - b.sinceMs)
     const countFailedSince = (item: QueueItem): number => (item.sinceMs < changedAtMs ? 0 : 1)
     this.#due.retry = [...retries].sort((a, b) => countFailedSince(a) - countFailedSince(b) || a.weight - b.weight)
@@ -210,6 +216,7 @@ export class SendQueue {
   listUrgent(nowMs: number, againAtMs: number): QueueItem[] {
     const urgent: QueueItem[] = []
     this.nextUrgentAtMs = Infinity
+
     for (const item of this.items.values()) {
       if (item.urgentAtMs <= nowMs) {
         urgent.push(item)
@@ -217,6 +224,7 @@ export class SendQueue {
       }
       this.nextUrgentAtMs = Math.min(this.nextUrgentAtMs, item.urgentAtMs)
     }
+
     return urgent.sort((a, b) => Math.sign(b.attempts) - Math.sign(a.attempts))
   }
 

@@ -24,6 +24,7 @@ export class SkipReporter {
       if (endpoint !== place.endpoint) otherEndpoint += count
       else if (scope !== place.scope) otherScope += count
     }
+
     this.report('other-scope', otherScope)
     this.report('other-endpoint', otherEndpoint)
     this.report('unknown-kind', scan.unknownKinds)

@@ -72,6 +72,7 @@ export class StopStreak {
     // Count in the order of the requests, because the last receipts from before an outage arrive after its first errors.
     this.#stopsAtMs = [...this.#stopsAtMs, beganAtMs].filter((ms) => ms >= successBeganAtMs).slice(-MAX_STOPS_IN_A_ROW)
     if (this.#stopsAtMs.length < MAX_STOPS_IN_A_ROW) return false
+
     this.#pause = { untilMs: this.#runtime.monotonicMs() + drawPauseMs(this.#runtime), succeededAtMs }
     return true
   }
