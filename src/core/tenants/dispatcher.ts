@@ -33,6 +33,7 @@ export class Dispatcher {
     this.#root = root
     this.#clients = clients
     this.#stagger = new Stagger(journal.clock, clients)
+
     const kinds = (): string[] => receiver.listKinds()
     this.#stopWatching = journal.store.watchScopes?.(journal.place.endpoint, kinds, (scope) => this.wake(scope))
     void this.#poll(countOpen)
@@ -42,6 +43,7 @@ export class Dispatcher {
   wake(scope: string): void {
     if (this.#halt.signal.aborted || this.#queued.has(scope)) return
     if (this.#active.has(scope)) return void this.#deliver(scope)
+
     this.#queued.add(scope)
     void this.#stagger.run(scope, async () => {
       this.#queued.delete(scope)
@@ -60,6 +62,7 @@ export class Dispatcher {
     const { background } = getInternals(this.#clients.get(scope))
     const running = background.drain(true)
     if (this.#active.get(scope)?.running === running) return
+
     this.#active.set(scope, { background, running })
     await running
     if (this.#active.get(scope)?.running === running) this.#active.delete(scope)
@@ -75,6 +78,7 @@ export class Dispatcher {
     const { hasLookUps, lookUpStates } = this.#root.receiver
     const schedule = new LookUpSchedule(clock)
     let isFirst = true
+
     while (!signal.aborted) {
       try {
         const counts = await countOpen()
@@ -82,12 +86,14 @@ export class Dispatcher {
 
         const open = counts.filter(({ endpoint }) => endpoint === place.endpoint)
         for (const scope of listScopes(open, ['pending', 'sending'])) this.wake(scope)
+
         const maxAgeMs = isFirst ? Infinity : schedule.takeDueAgeMs()
         if (hasLookUps && maxAgeMs > 0) this.#runLookUps(listScopes(open, lookUpStates), maxAgeMs)
         isFirst = false
       } catch {
         // The failure was emitted as an event. Try again at the next poll.
       }
+
       await clock.sleep(POLL_INTERVAL_MS, signal, 'idle')
     }
   }
@@ -102,6 +108,7 @@ export class Dispatcher {
       if (maxAgeMs === Infinity) await reconcileWithDialects(client, { concurrency: 1, isOver })
       else await client.background.lookUps.scan(maxAgeMs, this.#halt.signal)
     }
+
     // Failures are emitted as events.
     for (const scope of scopes) stagger.run(scope, () => lookUp(scope)).catch(() => {})
   }

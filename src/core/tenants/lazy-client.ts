@@ -9,6 +9,7 @@ type Forwarded = 'charge' | 'recordUsage' | 'consumeCredits' | 'write' | 'start'
 export function createLazyClient(scope: string, clients: ScopeClients, subscriptions: Set<object>): BillingClient {
   const forward = <Name extends Forwarded>(name: Name): BillingClient[Name] =>
     ((...args: unknown[]): unknown => Reflect.apply(clients.get(scope)[name], undefined, args)) as BillingClient[Name]
+
   const client: BillingClient = {
     charge: forward('charge'),
     recordUsage: forward('recordUsage'),
@@ -23,6 +24,7 @@ export function createLazyClient(scope: string, clients: ScopeClients, subscript
       const unsubscribe = journal.events.subscribe(listener)
       const subscription = { journal }
       subscriptions.add(subscription)
+
       return () => {
         subscriptions.delete(subscription)
         unsubscribe()
@@ -31,6 +33,7 @@ export function createLazyClient(scope: string, clients: ScopeClients, subscript
     close: doNothing,
     [Symbol.asyncDispose]: doNothing,
   }
+
   attachLazyInternals(client, () => getInternals(clients.get(scope)))
   return client
 }

@@ -25,8 +25,10 @@ export class OutageGate {
   observe(event: BillingEvent, scope: string): void {
     const result = event.type === 'attempt-ended' ? event.result : undefined
     if (result === 'succeeded' || result === 'accepted' || result === 'refused') return this.#stopped.clear()
+
     const isUnread = event.type === 'attempt-ended' && result === 'receipt-differs' && event.why === 'not-a-receipt'
     if (!isUnread && !(event.type === 'state' && event.reason === 'takes-no-key')) return
+
     this.#stopped.add(scope)
     this.#pause()
   }

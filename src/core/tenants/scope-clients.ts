@@ -65,6 +65,7 @@ export class ScopeClients {
     const settings = { ...root.settings, scope, ownsStore: false }
     const closing = new AbortController()
     if (this.#isClosed) closing.abort()
+
     const place = { endpoint: settings.endpoint, scope }
     const journal = new ScopeJournal(settings.store, new Events(), {
       ...root.journal.settings,
@@ -76,6 +77,7 @@ export class ScopeClients {
       receiver: new ScopeReceiver(root.receiver, closing.signal),
       warnings: root.warnings,
     })
+
     getInternals(client).background.stops.shared = this.#gate.forScope(scope)
     client.subscribe((event) => {
       this.#gate.observe(event, scope)
@@ -83,6 +85,7 @@ export class ScopeClients {
         this.successBeganAtMs = event.atMs - event.durationMs
       this.#onEvent(event, scope)
     })
+
     this.#journals.set(scope, new WeakRef(journal))
     this.#clients.set(journal, client)
     this.#cleanUp.register(journal, scope)
@@ -120,6 +123,7 @@ class ScopeJournal extends Journal {
     return this.step('list', async (store) => {
       const counts = await store.countByState?.({ ...place, states: OPEN_STATES })
       if (counts) return OPEN_STATES.map((state) => ({ ...place, state, count: counts[state] ?? 0 }))
+
       return (await store.countOpen()).filter(
         ({ endpoint, scope }) => endpoint === place.endpoint && scope === place.scope,
       )

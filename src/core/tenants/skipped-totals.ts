@@ -28,6 +28,7 @@ export class SkippedTotals {
     const places = sumDeliverable(open)
     const elsewhere = places.filter(({ endpoint }) => endpoint !== this.#endpoint)
     this.#reporter.report('other-endpoint', sum(elsewhere.map(({ count }) => count)))
+
     const scopes = new Set(places.filter(({ endpoint }) => endpoint === this.#endpoint).map(({ scope }) => scope))
     for (const [why, byScope] of this.#byReason) {
       for (const scope of byScope.keys()) if (!scopes.has(scope)) byScope.delete(scope)

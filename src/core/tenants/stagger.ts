@@ -30,13 +30,16 @@ export class Stagger {
   async run<T>(scope: string, work: () => Promise<T>): Promise<T> {
     if (this.#freeSlots > 0) this.#freeSlots -= 1
     else await new Promise<void>((resolve) => this.#waiting.push(resolve))
+
     const working = work()
     const ended = Promise.allSettled([working])
     while (!(await raceDeadline(this.#clock, ended, this.#clock.monotonicMs() + MAX_SLOT_MS)))
       if (!this.#clients.isStartingUp(scope)) break
+
     const next = this.#waiting.shift()
     if (next) next()
     else this.#freeSlots += 1
+
     return await working
   }
 }

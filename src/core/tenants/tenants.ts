@@ -95,6 +95,7 @@ export function createTenants(options: TenantsOptions): Tenants {
     'credentials',
     "a function that returns { scope, headers }, because fixed headers would bill every tenant's entries to one account",
   )
+
   // The root client only validates the options, polls the journal, and closes it if it is the default journal. It is
   // never started and makes no writes, so its scope is a placeholder.
   const rootClient = createBillingClient({ ...options, scope: 'all' })
@@ -111,6 +112,7 @@ export function createTenants(options: TenantsOptions): Tenants {
     for (const listener of listeners) callListener(() => listener(event, scope), undefined)
   }
   rootClient.subscribe(emit)
+
   const clients = new ScopeClients(root, (event, scope) => {
     if (event.type === 'left-alone') return skipped.set(event.why, scope, event.count)
     // A call has left its entry open, so continue in the background.
@@ -118,26 +120,31 @@ export function createTenants(options: TenantsOptions): Tenants {
       dispatcher?.wake(scope)
     emit(event, scope)
   })
+
   const countOpen = async (): Promise<readonly OpenCount[]> => {
     const open = await root.journal.countOpen()
     skipped.update(open)
     return open
   }
+
   const assertOpen = (): void => {
     if (isClosed)
       throw new ClientClosedError(
         'This `createTenants()` object is closed, so nothing was stored or sent. Create a new one to send more writes.',
       )
   }
+
   const stop = (): void => {
     dispatcher?.stop()
     dispatcher = undefined
     stopHandlers?.()
     stopHandlers = undefined
   }
+
   const close = async (closeOptions: CloseOptions = {}): Promise<void> => {
     assertKnownOptions(closeOptions, ['withinMs'], '')
     readMs(closeOptions.withinMs, 'withinMs', undefined, 0)
+
     isClosed = true
     stop()
     await clients.close(closeOptions)
@@ -150,10 +157,12 @@ export function createTenants(options: TenantsOptions): Tenants {
     start() {
       assertOpen()
       root.calls.assertOpen()
+
       const start = {}
       starts.add(start)
       dispatcher ??= new Dispatcher(root, clients, countOpen)
       stopHandlers ??= watchHandlers(toHandlerSource(root, clients))
+
       return () => {
         if (starts.delete(start) && starts.size === 0) stop()
       }
