@@ -107,6 +107,7 @@ export class Throttle implements ServerHealth {
     const own = this[lane]
     const other = this[lane === 'first' ? 'retry' : 'first']
     if (own.inFlight >= own.concurrency || own.inFlight + other.inFlight >= this.maxConcurrency) return Infinity
+
     // While both lanes are serial, they also wait for each other, though not for the timeout of a write that hangs.
     const freeAtMs = own.serialLeft && other.serialLeft && other.inFlight ? other.beganAtMs + MAX_SERIAL_WAIT_MS : 0
     // A limit without a burst takes only one of the requests that are sent together, so repeated 429s also space them.
@@ -125,11 +126,13 @@ export class Throttle implements ServerHealth {
     const MAX_START_DELAY_MS = 2000
     /** A longer backlog is that of a busy worker, and is not spread. */
     const MAX_SPREAD_ENTRIES = 250
+
     const delayMs = backlog > 0 ? fullJitterMs(MAX_START_DELAY_MS, this.#runtime.random) : 0
     const startAtMs = this.#runtime.monotonicMs() + delayMs
     this.#gapMs = Math.min(1000, 20_000 / backlog)
     this.#spreadUntilMs = backlog > MAX_SPREAD_ENTRIES ? 0 : startAtMs + (backlog * this.#gapMs) / 2
     this.#changedAtMs = this.#runtime.nowMs()
+
     for (const state of [this.first, this.retry]) state.notBeforeMs = startAtMs
     return delayMs
   }
@@ -139,6 +142,7 @@ export class Throttle implements ServerHealth {
     this[lane].inFlight += 1
     this[lane].beganAtMs = nowMs
     if (nowMs >= this.#spreadUntilMs) return
+
     const atMs = nowMs + fullJitterMs(this.#gapMs, this.#runtime.random)
     for (const state of [this.first, this.retry]) state.notBeforeMs = Math.max(state.notBeforeMs, atMs)
   }
@@ -154,18 +158,22 @@ export class Throttle implements ServerHealth {
     this.#changedAtMs = nowMs
     this.succeededAtMs = nowMs
     this.successBeganAtMs = beganAtMs
+
     const chance = this.#runtime.random()
     for (const state of [this.first, this.retry]) {
       if (this.#isStale(state, beganAtMs)) continue
+
       state.strikes = 0
       state.failure = undefined
       state.pauseMs *= PAUSE_DECAY
       state.exponent = Math.max(0, Math.min(Math.floor(state.exponent), this.#toExponent(MAX_DELAY_MS)) - 1)
+
       if (state.serialLeft > 0) {
         state.serialLeft -= 1
         const maxMs = state.serialLeft > 0 ? exponentialMs(this.#baseMs, state.exponent, MAX_DELAY_MS) : 0
         this.#delay(state, chance * maxMs)
       }
+
       // Retries get half the slots at most, because each may hang until its timeout.
       const maxConcurrency = state === this.first ? this.maxConcurrency : Math.max(1, this.maxConcurrency >> 1)
       if (state.serialLeft === 0 && state.pauseMs < MAX_CONCURRENT_PAUSE_MS)
@@ -180,16 +188,19 @@ export class Throttle implements ServerHealth {
     const kind = this.#classify(attempt, previous)
     this[lane].failure = kind
     if (kind === 'rate-limited') return this.#slowDown(this[lane])
+
     const isResponding = classifyFailure(attempt) === 'error'
     if (isResponding) {
       if (this.#downAtMs > this.#changedAtMs) this.#changedAtMs = beganAtMs
     } else if (kind !== 'held') this.#downAtMs = beganAtMs
     if (OVERRIDES.isFreeRetry(kind, previous, this.changedAtMs)) return
+
     const chance = this.#runtime.random()
     const rule = FAILURE_RULES[kind]
     for (const struck of rule[lane]) {
       const state = this[struck]
       if (this.#isStale(state, beganAtMs)) continue
+
       state.strikes += OVERRIDES.isRelapse(kind, state.serialLeft > 0) ? MAX_STRIKES : rule.strikes
       const maxMs = OVERRIDES.hasShortBackoff(struck, isResponding) ? MAX_DELAY_MS : MAX_BACKGROUND_DELAY_MS
       if (state.strikes >= MAX_STRIKES) this.#backOff(state, maxMs, chance)
@@ -208,6 +219,7 @@ export class Throttle implements ServerHealth {
   #slowDown(state: LaneState): void {
     state.concurrency = Math.max(1, state.concurrency >> 1)
     if (state.notBeforeMs > this.#runtime.monotonicMs()) return
+
     state.pauseMs = Math.min(MAX_PAUSE_MS, state.pauseMs * PAUSE_GROWTH + PAUSE_STEP_MS)
     this.#delay(state, equalJitterMs(state.pauseMs, this.#runtime.random))
   }
@@ -217,9 +229,11 @@ export class Throttle implements ServerHealth {
     const capExponent = this.#toExponent(MAX_DELAY_MS)
     const step = state.exponent < capExponent ? 1 : 1 / FAILURES_PER_SLOW_DOUBLING
     state.exponent = Math.min(this.#toExponent(maxMs), state.exponent + step)
+
     state.serialLeft = Math.max(state.serialLeft, SERIAL_SUCCESSES_PER_STEP * Math.min(3, Math.ceil(state.exponent)))
     state.concurrency = 1
     state.failedAtMs = this.#runtime.monotonicMs()
+
     const exponent = Math.floor(state.exponent)
     this.#delay(state, chance * exponentialMs(this.#baseMs, exponent, exponent > capExponent ? maxMs : MAX_DELAY_MS))
   }
