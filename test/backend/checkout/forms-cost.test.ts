@@ -1,11 +1,11 @@
 /**
- * What abandoned forms cost, in virtual time. These tests abandon one form a day, and multiply by 100. `./dev bench forms`
+ * What abandoned forms cost, in virtual time. These tests abandon one form a day, and multiply by 100. `./dev bench sessions`
  * also runs 100 a day, to check that the count scales.
  */
 // @module-tag full
 import { describe, expect, test } from 'vitest'
-import { HOSTS, HOUR_MS, simulateShop } from '../../../bench/forms-shop.ts'
-import type { Counts, Host } from '../../../bench/forms-shop.ts'
+import { HOSTS, HOUR_MS, simulateShop } from '../../../bench/sessions-shop.ts'
+import type { Counts, Host } from '../../../bench/sessions-shop.ts'
 
 const MAX_HOURS_TO_SHIP: Record<Host, number> = { 'start()': 6, 'cron job': 4.1 }
 

@@ -1,10 +1,10 @@
 /**
- * How many requests abandoned payment forms cost a shop, under `start()` and under a cron job. It counts in virtual time, so
- * the machine does not matter. A year at the real size is 8 million look-ups for each host, so the year runs with one form a
- * day and is scaled. The first 37 days also run at the real size, where the forms queue up.
+ * How many requests abandoned payment sessions cost a shop, under `start()` and under a cron job. It counts in virtual time, so
+ * the machine does not matter. A year at the real size is 8 million look-ups for each host, so the year runs with one session a
+ * day and is scaled. The first 37 days also run at the real size, where the sessions queue up.
  */
 import assert from 'node:assert/strict'
-import { HOSTS, HOUR_MS, simulateShop } from './forms-shop.ts'
+import { HOSTS, HOUR_MS, simulateShop } from './sessions-shop.ts'
 import { progress, report } from './report.ts'
 import type { Cell } from './report.ts'
 import { sized } from './size.ts'
@@ -14,7 +14,7 @@ const RUNS = [
   { days: sized(365, 12), formsADay: 1 },
   { days: sized(37, 12), formsADay: sized(FORMS_A_DAY, 4) },
 ]
-/** Forms are closed after 34 days, so the load is steady from then on. */
+/** Sessions are closed after 34 days, so the load is steady from then on. */
 const RISING_DAYS = sized(35, 0)
 const PAID_AT_AGES = Array.from({ length: sized(12, 1) }, (_, index) => 10 + 2 * index)
 
@@ -50,4 +50,4 @@ const head = [
   'hours to ship a late payment',
   'requests of a purchase',
 ]
-report({ name: 'forms', tables: [{ title: `Scaled to ${FORMS_A_DAY} abandoned forms a day`, head, rows }], details })
+report({ name: 'sessions', tables: [{ title: `Scaled to ${FORMS_A_DAY} abandoned payment sessions a day`, head, rows }], details })

@@ -1,6 +1,6 @@
 /**
- * A shop whose shoppers abandon Razorpay's pop-up, in virtual time. Razorpay's orders never expire, which is the costliest
- * case. No webhook arrives. The benchmark `forms` and its test share this.
+ * A shop whose customers abandon Razorpay's pop-up, in virtual time. Razorpay's orders never expire, which is the costliest
+ * case. No webhook arrives. The benchmark `sessions` and its test share this.
  */
 import assert from 'node:assert/strict'
 import { setImmediate as flush } from 'node:timers/promises'
@@ -38,7 +38,7 @@ export interface Counts {
   readonly alerts: string[]
   /** For each late payment, the time until its order shipped. */
   readonly shippedAfterMs: number[]
-  /** The requests for one more order, which is paid two minutes after the click. The shopper then returns to the shop. */
+  /** The requests for one more order, which is paid two minutes after the click. The customer then returns to the shop. */
   readonly purchase: { posts: number; lookUps: number; parcels: number }
 }
 
