@@ -19,6 +19,7 @@ export function raceDeadline<T>(
   signal?: AbortSignal,
 ): Promise<T | undefined> {
   const leftMs = deadlineAtMs - runtime.monotonicMs()
+
   return new Promise((resolve, reject) => {
     const leave = (value?: T): void => {
       stopTimer?.()
@@ -26,12 +27,14 @@ export function raceDeadline<T>(
       resolve(value)
     }
     const giveUp = (): void => leave()
+
     const stopTimer = leftMs > 0 && leftMs < Infinity ? runtime.timer(leftMs, giveUp) : undefined
     signal?.addEventListener('abort', giveUp)
     work.then(leave, (error: unknown) => {
       reject(error)
       leave()
     })
+
     // The deadline has passed or the signal has fired. Wait one tick, so that work that has already finished still
     // wins.
     if (leftMs <= 0 || signal?.aborted) void Promise.resolve().then(giveUp)

@@ -53,5 +53,6 @@ export async function retryUntilDone<T extends { readonly kind: string }>(
   } catch (error) {
     if (error !== UNFINISHED) throw error
   }
+
   return last
 }

@@ -127,11 +127,13 @@ function onWake(listener: (isRestored: boolean) => void): () => void {
   const wake = (): void => listener(false)
   wakeListeners.add(wake)
   const stops: (() => unknown)[] = [() => wakeListeners.delete(wake)]
+
   // Remove listeners by hand instead of with the `signal` option: under Jest, jsdom rejects Node's `AbortSignal`.
   const on = (target: EventTarget, type: string, handler: (event: Event) => void): void => {
     target.addEventListener(type, handler)
     stops.push(() => target.removeEventListener(type, handler))
   }
+
   // Node and React Native have no such events. Workers have only `online`.
   const hasEvents = typeof addEventListener !== 'undefined'
   if (hasEvents) on(globalThis, 'online', wake)
@@ -143,5 +145,6 @@ function onWake(listener: (isRestored: boolean) => void): () => void {
     // A frozen page may resume while it is still hidden (Page Lifecycle, Chromium).
     on(document, 'resume', wake)
   }
+
   return () => stops.forEach((stop) => stop())
 }

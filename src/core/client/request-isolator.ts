@@ -89,10 +89,12 @@ export class RequestIsolator<T extends Closable> {
     const release = (): void => {
       if (--pending === 0) stopHeartbeat()
     }
+
     const keepAlive: WaitUntil = (work) => {
       // Close this instance now if `close()` missed it. That happens if the call had no work in progress at the time,
       // because it had not started or was waiting between retries.
       if (this.#isClosed) void instance.close()
+
       if (pending++ === 0) stopHeartbeat = startHeartbeat(owner, this, instance)
       const ended = work.then(release, release)
       try {
@@ -101,6 +103,7 @@ export class RequestIsolator<T extends Closable> {
         throw createWaitUntilError(error)
       }
     }
+
     const instance = this.#create(withOwner(this.#store, owner), keepAlive)
     return { instance, keepAlive }
   }

@@ -13,6 +13,7 @@ export function createForRuntime(
 ): BillingClient {
   const root = create(options)
   if (!isWorkerd()) return root
+
   const internals = getInternals(root)
   const { store, events, closing } = internals.journal
   const shared = { ...options }
@@ -23,17 +24,20 @@ export function createForRuntime(
     client.subscribe((event) => events.emit(event))
     return client
   })
+
   const isolate = <Name extends 'charge' | 'recordUsage' | 'consumeCredits' | 'write' | 'resume' | 'cancel'>(
     name: Name,
   ) =>
     ((...args: unknown[]) =>
       isolator.run((client) => Reflect.apply(client[name], client, args) as Promise<unknown>)) as BillingClient[Name]
   const write = isolate('write')
+
   const close: BillingClient['close'] = async (closeOptions) => {
     const closingRoot = root.close(closeOptions)
     // If the options are invalid, `root.close()` does not abort `closing`, and the other instances stay open too.
     await Promise.all([closingRoot, closing.aborted && isolator.close(closeOptions)])
   }
+
   attachInternals(root, { ...internals, runIsolated: (work) => isolator.run(work) })
   return {
     ...root,

@@ -37,6 +37,7 @@ export class BacklogLimit {
     const HOLDS_MS = 5000
     /** How long a count is cached while the backlog is full. */
     const PAUSE_MS = 250
+
     const { clock } = this.#journal
     const [before, limit] = [this.#count, this.#limit]
     if (this.#uncounted > 0) this.#uncounted -= 1
@@ -53,6 +54,7 @@ export class BacklogLimit {
       })
       await this.#counting
     }
+
     if (this.#count >= limit) {
       const why = `The backlog has reached maxBacklog (${limit} operations). This call stored and sent nothing; call again later.`
       throw new BackpressureError(why, limit)

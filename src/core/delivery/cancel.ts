@@ -17,6 +17,7 @@ export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promis
   for (;;) {
     const entry = await findEntry(ends.journal, ref)
     if (!entry) throw new NotCancelableError("The journal has no such operation in this client's scope and endpoint.")
+
     // With `backend()`, a payment with a second card can be sent while the first is still open. So check all revisions,
     // and report `canceled` only if none can have been charged. If the caller asks about one revision, check only that
     // one.
@@ -29,6 +30,7 @@ export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promis
       const why = `${describeOperation(obstacle)} is ${obstacle.state}; only a pending one can be canceled.`
       throw new NotCancelableError(why, { entry: toEntryGlimpse(obstacle) })
     }
+
     if (entry.state === 'canceled' && entry.by === 'caller') return entry
     const canceled = advance(entry, { kind: 'canceled', by: 'caller' }, journal.clock.nowMs())
     if ((await journal.tryChange(entry, canceled)) === canceled) return canceled

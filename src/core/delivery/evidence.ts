@@ -98,8 +98,10 @@ async function tryApplyEvidence(
 ): Promise<{ entry: JournalEntry; refuse?: EvidenceRefusal; retryAfterMs?: number }> {
   const { clock } = journal
   const rules = getEvidenceRules({ journal, receiver }, target)
+
   // If the clock was set back, correct the entry's times before they are compared.
   let entry = await journal.change(target, (now, nowMs) => advance(now, { kind: 'looked-at' }, nowMs))
+
   for (;;) {
     const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
     const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, clock.nowMs())
@@ -108,10 +110,12 @@ async function tryApplyEvidence(
       return { ...judgement, entry }
     }
     if (judgement.take === 'nothing') return { entry }
+
     const next = advance(entry, { kind: 'evidence', evidence, take: judgement.take }, clock.nowMs())
     if (next === entry) return { entry }
     entry = await journal.tryChange(entry, next)
     if (entry !== next) continue
+
     journal.emit(entry, { type: 'evidence', source: evidence.source, found: evidence.found })
     return { entry }
   }
@@ -224,11 +228,13 @@ export async function reconcileEntry(
   // Timestamp the evidence with the start of the look-up, because "not found" says nothing about a request that reaches
   // the server later.
   const askedAtMs = journal.clock.moment()
+
   try {
     const finding = await lookUp(entry)
     const dated = { ...finding, atMs: askedAtMs() }
     const { entry: after, refuse } = await recordLookUp(context, entry, dated)
     if (refuse || finding.found === 'unclear') return 'unsettled'
+
     await afterEvidence?.(after)
     if (after.contradiction) return 'contradicted'
     if (after.state === 'succeeded' || after.state === 'rejected') return after.state

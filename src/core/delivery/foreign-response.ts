@@ -35,16 +35,20 @@ export async function judgeForeignResponse(
   if (entry.dialect.name !== DEFAULT_DIALECT.name || ![200, 201].includes(reply.status)) return undefined
   const json = readJsonBody(reply)
   if (!json || Object.keys(json).length === 0 || 'retry-after' in reply.headers) return undefined
+
   // A wrapper of the dialect may have thrown for a good receipt. That server speaks our format.
   const definition = receiver.definitions.get(entry.kind)
   if (definition && tryReadReceipt(reply, { definition })) return undefined
+
   const statuses = receiver.findDialect(entry)?.statuses
   const receipt = { id: entry.key, reply: json }
   const stop = { kind: 'receipt-differs', why: 'not-a-receipt', receipt } as const
+
   // A retry of a write that the server has rejected would bill it after a top-up. But a no without an ID may come from
   // a service worker that is offline, so it keeps the `why` by which the scheduler notices an outage.
   if (isPlainNo(json, entry.kind, statuses)) return json['id'] ? { kind: 'receipt-differs', receipt } : stop
   if (isProgress(interpretStatus(json, entry.kind, { ...statuses, in_progress: 'processing' }))) return undefined
+
   // If the journal cannot be read, stop: that costs an alert, while a wrong retry can cost a second charge.
   if (await hasHadReceipt(journal, entry.kind).catch(() => false)) return undefined
   return stop

@@ -80,6 +80,7 @@ export class NetworkPause {
   recordAttempt(entry: JournalEntry): void {
     const attempt = entry.attempts.at(-1)
     if (!attempt) return
+
     if (isNetworkFailure(attempt)) {
       this.observe(entry, attempt)
       // Soon after a response, a timeout is more likely the write's own, as when one customer's row is locked. That of a
@@ -93,6 +94,7 @@ export class NetworkPause {
       if (this.probed === 'server') this.#done.delete('probe')
       return
     }
+
     this.responses += 1
     this.#respondedAtMs = this.#context.journal.clock.nowMs()
     this.#letThroughAtMs = -Infinity
@@ -139,6 +141,7 @@ export class NetworkPause {
     const { entry } = delivery
     const { clock } = this.#context.journal
     if (entry.state !== 'pending') return true
+
     if (isDevice()) {
       if (!this.#outage && !this.#isOlderThan(this.#respondedAtMs, RESULT_TTL_MS)) return true
     } else {
@@ -151,6 +154,7 @@ export class NetworkPause {
         if (!this.#goesAlone(entry)) return true
       }
     }
+
     const deciding = this.#queue.then(async () => (delivery.isOpen ? await this.#decide(entry) : 'hold'))
     const awaitTest = async (): Promise<void> => {
       if ((await deciding) !== 'test') return
@@ -159,6 +163,7 @@ export class NetworkPause {
       await delivery.ended
       if (this.#outage && delivery.sentByThisCall) this.#letThroughAtMs = clock.nowMs()
     }
+
     // The delivery gets the error.
     this.#queue = awaitTest().catch(() => {})
     return deciding.then((decision) => decision !== 'hold')
@@ -215,11 +220,13 @@ export class NetworkPause {
   async #decideOnDevice(entry: JournalEntry, outage: Outage): Promise<'send' | 'test' | 'hold'> {
     /** Long enough for a pass of `resume()` to fall into it. */
     const EXPIRY_LEAD_MS = 10 * MINUTE_MS
+
     const { firstFailedAtMs, hasMetPortal, riskedAtMs } = outage
     if (!this.#done.has('probe')) await this.#probe(entry)
     // A portal that has responded to a write may reject probes, too.
     if (this.probed === 'server')
       return hasMetPortal ? (this.#isOlderThan(this.#letThroughAtMs, TEST_INTERVAL_MS) ? 'test' : 'hold') : 'send'
+
     const expiryMs = getExpiryMs(entry)
     const isExpiring = this.#context.journal.clock.nowMs() >= expiryMs - EXPIRY_LEAD_MS
     const isFirstTest = riskedAtMs <= firstFailedAtMs
@@ -228,6 +235,7 @@ export class NetworkPause {
       this.#isOlderThan(riskedAtMs, MAX_FAILURE_AGE_MS) ||
       (isExpiring && (isFirstTest || isDayOver)) ||
       (this.probed === 'unclear' && ((isFirstTest && !hasMetPortal) || isDayOver))
+
     // With no uncertain write to retry, only a held one can show that a server that blocks probes is back. One with a key
     // goes early, because the app may not run again in time.
     const isOnlyTest =

@@ -26,6 +26,7 @@ export const PAID_STATES = "('succeeded', 'accepted')"
  */
 export function buildFlaggedConditions(find: 'instr' | 'strpos', settledAtMs: string): FlaggedConditions {
   const has = (text: string): string => `${find}(entry, '${text}') > 0`
+
   // The next two strings are sought in every write. They omit their opening quote, because a rare first character is faster.
   // A contradicted entry is never prunable, and has the field `contradiction.word`.
   const isContradicted = `prunable_from_ms IS NULL AND ${has('word":')}`
@@ -37,11 +38,14 @@ export function buildFlaggedConditions(find: 'instr' | 'strpos', settledAtMs: st
     `${isExpired} AND NOT ${isAcknowledged}`,
     `entry NOT LIKE '[1,"%]'`,
   ].join(' OR ')
+
   // `",1,["` is revision 1, which comes between the operation ID and the request.
   const laterPayment = `state = 'succeeded' AND NOT ${has('",1,["')} AND NOT ${has('"isOnlyPayment":true')}`
+
   // `getOutcomeId` in model/handler-duty.ts. An entry that can never be pruned has no time, so only its state counts.
   const done = `'"done":"' || state || ' ' || coalesce(${settledAtMs}, '')`
   const isFinal = "(state = 'succeeded' OR state = 'rejected' OR state = 'canceled')"
+
   return {
     isContradicted,
     hasOwnCause: `(${ownCause})`,

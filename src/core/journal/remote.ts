@@ -25,12 +25,14 @@ export function createSession<Opened>(open: () => Promise<Opened>): Session<Open
   const running = new Set<Promise<unknown>>()
   let isClosed = false
   let opened: Opened | undefined
+
   const openAndRun: Session<Opened>['use'] = async (action) => {
     // Cache the result, not its promise. If the serverless request that started the promise ends first, the promise
     // never settles, and later calls would hang on it.
     opened ??= await open()
     return await action(opened)
   }
+
   return {
     async use(action) {
       if (isClosed) throw new JournalUnavailableError('The journal was closed.', { fault: 'closed' })

@@ -45,6 +45,7 @@ export type Judgement =
 export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: EvidenceRules, nowMs: number): Judgement {
   const { atMs } = evidence
   if (isOwnedByModule(entry)) return { take: 'miss' }
+
   switch (evidence.found) {
     case 'applied':
       return matchesRequest(entry.expected, evidence.receipt) ? { take: 'applied' } : { refuse: 'receipt-differs' }
@@ -54,6 +55,7 @@ export function judgeEvidence(entry: JournalEntry, evidence: Evidence, rules: Ev
       // Finding nothing does not contradict a final entry.
       if (isFinal(entry)) return { take: 'nothing' }
       if (evidence.conclusive) return findObstacle(entry, atMs, nowMs) ?? { take: 'not-applied' }
+
       // Empty lookups never prove "not applied" if the server has already returned a receipt. Nor do they if the write
       // has no idempotency key, because a lookup by key cannot find it.
       if (!entry.keyed || ('receipt' in entry && entry.receipt !== null)) return { take: 'miss' }

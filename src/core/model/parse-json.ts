@@ -13,8 +13,10 @@ export function parseReceived(source: string): JsonValue | undefined {
     // `trim` also removes a byte order mark.
     const text = source.trim()
     const value = JSON.parse(text) as JsonValue
+
     // Fast path: the string is too short to exceed the nesting limit, and has no number that could be rounded.
     if (text.length < 2000 && !/\de|[\d.]{16}/i.test(text)) return value
+
     let isInString = false
     let depth = 0
     // A number with fewer than 16 digits and without an exponent is exact.

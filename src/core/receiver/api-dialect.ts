@@ -79,6 +79,7 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
   mustBe(correctStatus === undefined || typeof correctStatus === 'function', 'correctStatus', 'a function')
   if (options.lookUp) assertKnownOptions(options.lookUp, ['delayMs', 'misses', 'path'], 'lookUp.')
   const writes = readWrites(givenWrites)
+
   const base = standard({
     ...shared,
     keepsRejections,
@@ -86,12 +87,14 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     recordedRefusals: { charge: [], credits: [] },
     withoutKey: key === 'none' ? [...writes.keys()] : options.withoutKey,
   })
+
   const { lookUp } = base
   const readLookUp: EntryLookUp['read'] = (reply, asked) => {
     const read = writes.get(asked.definition.kind)?.read
     if (read && reply.status === 200) return readApiLookUp(reply, asked, read)
     return (lookUp ?? createStandardLookUp({ path: () => '' }, base.statuses ?? {})).read(reply, asked)
   }
+
   const classify: Dialect['classify'] = (reply, asked) => {
     const { kind } = asked.definition
     const { read, hosted: isHosted = false } = writes.get(kind) ?? {}
@@ -102,6 +105,7 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
       checksKeyFirst: checksKeyFirst && base.takesKey(kind),
     })
   }
+
   const statusLookUps = new Map<string, (entry: JournalEntry) => EntryLookUp | undefined>()
   for (const [kind, { statusPath }] of writes)
     if (statusPath)
@@ -121,9 +125,11 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
           'paymentMethod',
           `is not accepted by ${name}, which is hosted, so leave it out. In a checkout's page, pass 'hosted'. Of the built-in dialects, only square sends a saved card. For another provider, describe that request with apiDialect, without hosted`,
         )
+
       // `path` and `body` get copies, because the receipt is compared with `fields` later.
       const { path, query } = buildPath(write.path ?? definition.path, copyJson(fields), operationId)
       const target = { path, describedRoute: { method: write.method ?? definition.method, query } }
+
       const keyField = base.takesKey(kind) ? field : undefined
       if (!write.body && keyField === undefined) return { ...(definition.encode ?? encodeJson)(fields), ...target }
       const body: unknown = write.body ? write.body(copyJson(fields), { operationId }) : fields
@@ -170,22 +176,27 @@ function readKeyPlace(key: ApiDialectOptions['key']): { readonly header?: string
 
 function readWrites(option: ApiDialectOptions['writes']): ReadonlyMap<string, ApiWrite> {
   assertObject(option, 'writes')
+
   const writes = new Map<string, ApiWrite>()
   for (const [kind, write] of Object.entries(option)) {
     if (write === undefined) continue
+
     const prefix = `writes.${kind}.`
     assertKnownOptions(write, ['body', 'hosted', 'method', 'path', 'read', 'statusPath'], prefix)
     if (write.statusPath !== undefined) assertStatusPath(write.statusPath, `${prefix}statusPath`)
+
     const { path, method = 'POST', hosted = false } = write
     mustBe(typeof hosted === 'boolean', `${prefix}hosted`, 'true or false')
     if (hosted && kind !== 'charge') throwInvalid(`${prefix}hosted`, 'is only for charge')
     if (hosted && !write.statusPath)
       throwInvalid(`${prefix}hosted`, 'needs statusPath, to learn that the payment session was paid')
+
     if (typeof path === 'string') readPath(path.replace(/\?[^#\s]*$/, ''), `${prefix}path`)
     else mustBe(path === undefined || typeof path === 'function', `${prefix}path`, 'a string or a function')
     mustBe(['POST', 'PUT', 'PATCH'].includes(method), `${prefix}method`, 'POST, PUT or PATCH')
     for (const name of ['body', 'read'] as const)
       mustBe(write[name] === undefined || typeof write[name] === 'function', prefix + name, 'a function')
+
     writes.set(kind, write)
   }
   return writes

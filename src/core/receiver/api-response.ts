@@ -87,6 +87,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
         result.cause === 'shop' ? { kind: 'invalid', ...details, isShopFault: true } : { kind: 'declined', ...details },
     }
   }
+
   if (result?.status === 'rejected') {
     // A 409 may be the server's way to say "duplicate", so it never proves that no request has worked.
     const behindKey = status !== 409 && (checksKeyFirst || isMarkedStored(reply))
@@ -95,6 +96,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
     const details = toRejectionDetails(result, json)
     return { kind: 'refused', rejection: { kind: isInvalid ? 'invalid' : 'declined', ...details, status, behindKey } }
   }
+
   if (result) {
     const receipt = toReceipt(result, json, asked.key)
     if (!matchesRequest(asked.expected, receipt)) return { kind: 'receipt-differs', receipt }
@@ -107,6 +109,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
     if (result.status === 'processing') return { kind: 'accepted', receipt, progress: 'processing' }
     return { kind: 'succeeded', receipt }
   }
+
   if (status < 300 && fallback.kind === 'unclear') {
     const receipt = { id: asked.key, reply: toStoredBody(json) }
     const isUnderstood =
@@ -115,6 +118,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
       isPlainNo(receipt.reply, asked.definition.kind, asked.statuses)
     return { kind: 'receipt-differs', ...(!isUnderstood && { why: 'not-a-receipt' }), receipt }
   }
+
   if (status === 402 && checksKeyFirst && fallback.kind === 'refused')
     return { kind: 'refused', rejection: { ...fallback.rejection, behindKey: true } }
   return fallback

@@ -51,9 +51,11 @@ export function createTry(
   mustBe(typeof (paymentMethod ?? '') === 'string', 'paymentMethod', 'a string')
   const missing = findMissingValue(order)
   if (missing) throwInvalid('order', `contains '${missing}': a value is missing`)
+
   // Each try has its own key and body. Otherwise a second try with the same saved card would get the first one's result.
   const body = JSON.stringify({ ...price, metadata: { try: key }, operationId: order, paymentMethod })
   const keyHeader = { name: 'idempotency-key', value: key }
+
   const draft: EntryDraft = {
     ...nameTries(order),
     key: key as IdempotencyKey,
@@ -93,6 +95,7 @@ export function advanceTry(
   nowMs: number,
 ): JournalEntry | undefined {
   const isNew = entry.version === 0
+
   // Only a later try ends this one. An earlier one that succeeded may belong to an earlier order with the same ID.
   const isSuperseded = tries.slice(0, -1).some(({ key }) => key === entry.key)
   if (isSuperseded || isPastSendBefore(entry, nowMs) || isWindowOver(entry, nowMs)) {
@@ -100,9 +103,11 @@ export function advanceTry(
       ? { ...entry, state: 'canceled', by: isSuperseded ? 'superseded' : 'send-before', settledAtMs: nowMs }
       : { ...entry, state: 'unknown', reason: isSuperseded ? 'superseded' : 'window-over', receipt: null }
   }
+
   if (!isOnline) return isNew ? { ...entry, reason: 'offline' } : undefined
   // Wait for `Retry-After`, unless the clock was set back, which would make its end seem far away.
   if (nowMs < entry.notBeforeMs && nowMs >= entry.highestWallMs) return undefined
+
   const number = entry.attemptsBegun + 1
   return {
     ...entry,
@@ -123,8 +128,10 @@ export function endAttempt(before: JournalEntry, number: number, verdict: TryVer
       attempt.number === number ? { ...attempt, endedAtMs: nowMs, ...details } : attempt,
     ),
   })
+
   const entry = end({ result: verdict.kind })
   if (!isDeliverable(entry) && entry.state !== 'unknown') return entry
+
   switch (verdict.kind) {
     case 'succeeded':
       return { ...entry, state: 'succeeded', receipt: verdict.receipt, settledAtMs: nowMs }

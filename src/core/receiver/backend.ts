@@ -56,12 +56,14 @@ export function backend(): Dialect {
       read(reply, asked) {
         const { key, operationId } = asked
         if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
+
         const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
         // Check that the response is about our request. `stripePayments` returns `payment` and the order's `id` for a
         // paid order, and echoes our key in `try` for an unpaid one. Other backends send neither `payment` nor `try`,
         // and use their own IDs, so their responses are not checked.
         const isOurs = echoedTry === undefined ? !payment || id === operationId : echoedTry === key
         if (isOurs) return lookUp.read(reply, asked)
+
         // The response is about another order, or it is a stale "not paid" from a cache. Retry with a URL that is
         // unique to this key.
         const askAt = `${QUERY_PATH}${encodeURIComponent(operationId)}&try=${encodeURIComponent(key)}`

@@ -44,11 +44,13 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
   const { status } = reply
   const json = [400, 402, 409, 422].includes(status) && readJsonBody(reply)
   if (!json) return undefined
+
   const codes = findCodes(json)
   const messages = findMessages(json)
   const error = toReceivedError(status, json, codes, messages[0])
   const phrases = [...codes, ...messages].map(normalizePhrase)
   const duplicates = phrases.filter((phrase) => mentionsDuplicate(phrase, status))
+
   // A 409 is retried, which is safe whatever its message says. Many other framework errors have no code, so check their
   // messages too. Classify an error about the idempotency key as if it were a 422, the strictest case: another request
   // that used the key may have succeeded.
@@ -58,6 +60,7 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
       : (phrases.map((phrase) => classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)).find(Boolean) ??
         (phrases.some((phrase) => /request\w{0,40}_in_?progress/.test(phrase)) ? 'in-progress' : undefined))
   if (aboutKey || duplicates.length === 0) return { ...error, about: aboutKey }
+
   // A validator says "already exists" about any unique field. So trust only a top-level code, and only if the body
   // blames no field and no other object.
   const isProven =

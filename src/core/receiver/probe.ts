@@ -119,22 +119,26 @@ function readProbeOptions(options: ProbeOptions): { probe: Probe; isPage: boolea
   const stray = Object.keys(options).find((name) => !(OPTION_NAMES as readonly string[]).includes(name))
   // A misspelled option would silently fall back to the default.
   if (stray !== undefined) throwInvalid(stray, 'is not an option')
+
   const {
     headers = ['Authorization', 'Content-Type', 'Idempotency-Key'],
     path = 'v1/charges',
     timeoutMs = 10_000,
   } = options
+
   const isPage = typeof location !== 'undefined' && options.origin === undefined
   const origin = isPage ? location.origin : options.origin
   const base = readHttpUrl(options.baseUrl, 'baseUrl')
   if (origin !== undefined)
     mustBe(readHttpUrl(origin, 'origin').origin === origin, 'origin', 'an origin, such as https://shop.example')
+
   const isName = (name: unknown): boolean => typeof name === 'string' && /^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(name)
   mustBe(Array.isArray(headers) && headers.every(isName), 'headers', 'an array of header names')
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
   // `AbortSignal.timeout` throws for any other value, which would be reported as an unreachable server.
   const isDelay = Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= MAX_TIMER_MS
   mustBe(isDelay, 'timeoutMs', `a whole number of milliseconds from 1 to ${MAX_TIMER_MS}`)
+
   const send = options.fetch ?? ((...args: Parameters<typeof fetch>) => globalThis.fetch(...args))
   mustBe(typeof path === 'string' && isOnSameOrigin(path, base), 'path', 'a path under baseUrl')
   const url = new URL(path, base.href.endsWith('/') ? base : `${base.href}/`).href
@@ -169,6 +173,7 @@ async function probeFromBrowser(probe: Probe): Promise<Findings> {
   // A `no-cors` request needs no permission. Its response is opaque, but shows that the server is reachable.
   if (!plain && !(await tryFetch(probe, { mode: 'no-cors', redirect: 'follow' })))
     return createUnknownFindings(probe, false)
+
   const withHeaders = (names: readonly string[]): RequestInit => ({
     headers: Object.fromEntries(names.map((name) => [name, 'probe'])),
   })
@@ -177,10 +182,12 @@ async function probeFromBrowser(probe: Probe): Promise<Findings> {
     // Even a request without custom headers failed, so the origin is not allowed, at least for GET.
     return { ...createUnknownFindings(probe, true), originAllowed: 'no' }
   }
+
   const allowed = async (name: string): Promise<[string, ProbeAnswer]> => [
     name,
     all || (await tryFetch(probe, withHeaders([name]))) ? 'yes' : 'no',
   ]
+
   const reply = all ?? plain
   // Every response has a `Date` header (RFC 9110, 6.6.1), so if we cannot read it, CORS does not expose it. The other
   // headers are optional, so their absence proves nothing.
@@ -188,6 +195,7 @@ async function probeFromBrowser(probe: Probe): Promise<Findings> {
     name,
     reply?.headers.has(name) ? 'yes' : name === 'Date' ? 'no' : 'unknown',
   ])
+
   return {
     reachable: true,
     isRedirected: !all && isRedirect(plain),
@@ -203,11 +211,13 @@ async function probeFromServer(probe: Probe, crossOrigin: boolean): Promise<Find
   const reply = await tryFetch(probe, crossOrigin ? { headers: { origin } } : {})
   if (!reply) return createUnknownFindings(probe, false)
   if (!crossOrigin) return createUnknownFindings(probe, true)
+
   const names = headers.map((name) => name.toLowerCase()).sort()
   const preflight = await tryFetch(probe, {
     method: 'OPTIONS',
     headers: { origin, 'access-control-request-method': 'POST', 'access-control-request-headers': names.join(',') },
   })
+
   const allowsOrigin = (from: Response | undefined): boolean => {
     const allowed = from?.headers.get('access-control-allow-origin')
     return allowed === '*' || allowed === origin
@@ -216,6 +226,7 @@ async function probeFromServer(probe: Probe, crossOrigin: boolean): Promise<Find
   const isExposed = createListMatcher(reply, 'access-control-expose-headers')
   // A preflight without a 2xx status allows nothing, whatever its headers say.
   const passes = preflight !== undefined && preflight.ok && allowsOrigin(preflight)
+
   return {
     reachable: true,
     isRedirected: isRedirect(preflight),
@@ -278,12 +289,14 @@ function buildAdvice({ headers, origin }: Probe, findings: Findings, isRedirecte
     Object.keys(answers)
       .filter((name) => answers[name] === 'no')
       .join(', ')
+
   if (isRedirected)
     return ['The preflight gets a redirect, which browsers do not follow. Set baseUrl to the redirect target.']
   if (originAllowed === 'no')
     return [
       `The server does not allow this origin. Respond to OPTIONS with a 2xx, and add this header to every response, even a 404 or 405: Access-Control-Allow-Origin: ${origin}`,
     ]
+
   const advice: string[] = []
   // If every header is blocked, the preflight itself probably fails. A browser does not show the difference.
   const isNoneAllowed = headers.length > 1 && headers.every((name) => headersAllowed[name] === 'no')

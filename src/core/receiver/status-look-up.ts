@@ -41,16 +41,19 @@ export function createStatusLookUp(route: StatusRoute, entry: JournalEntry): Ent
   const { key, kind } = entry
   const id = findServerId(entry)
   if (id === undefined) return undefined
+
   const warn = (problem: string): void => warnOnce(`writes.${kind}.statusPath of ${entry.dialect.name} ${problem}.`)
   if (id === key) {
     warn("cannot be used, because read gave an accepted write no id. Return the server's ID from read")
     return undefined
   }
+
   return {
     path: () => route.statusPath.replace(/^\//, '').replaceAll('{id}', encodeSegment(id, 'id')),
     read(reply, asked) {
       if (isClientError(reply)) warn(`got a ${reply.status}. Check the path and the credentials`)
       if (reply.status !== 200) return { found: 'unclear' }
+
       const finding = route.readEnded(reply, asked)
       if (finding.found === 'unclear') {
         const open = route.classify(reply, asked)
@@ -58,6 +61,7 @@ export function createStatusLookUp(route: StatusRoute, entry: JournalEntry): Ent
         warn('got a body that read does not know. Let read return a result for every status')
       }
       if (finding.found !== 'applied') return finding
+
       const receipt = finding.receipt.id === key ? { ...finding.receipt, id } : finding.receipt
       // A try gets an alert for another amount.
       if (receipt.id !== id || !(isCheckoutTry(entry) || matchesRequest(asked.expected, receipt)))

@@ -112,6 +112,7 @@ export async function callHandler(
   signal: AbortSignal,
 ): Promise<boolean> {
   const { clock } = context.journal
+
   const call = async (): Promise<true> => {
     // A copy as the journal has it, so that a prompt outcome looks like a late one: it has no secrets, and shares no
     // object with the caller's.
@@ -120,6 +121,7 @@ export async function callHandler(
     await handler(outcome, { scope: entry.scope, subject: entry.subject, request: toSentRequest(entry) })
     return true
   }
+
   const log = (cause: unknown): void => {
     // Only runs 1, 2, 4, 8 and so on, or a broken handler with a backlog would flood the log. But a cron job makes one
     // run in each process, and its log has to show the error too.
@@ -127,10 +129,12 @@ export async function callHandler(
       writeLog('error', `billonce: onSettled.${leased.kind} failed for the key ${leased.key}, and stays due:`, cause)
     loggedClients.add(context)
   }
+
   const calling = call()
   try {
     if (await raceDeadline(clock, calling, clock.monotonicMs() + MAX_RUN_MS, signal)) return true
     if (signal.aborted) return false
+
     log('It did not finish within a minute.')
     // Otherwise a handler that always takes this long would be repeated forever. If either step fails, it stays due.
     calling.then(() => endRun(context.journal, leased, { done: getOutcomeId(leased) }, true)).catch(() => {})

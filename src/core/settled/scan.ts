@@ -113,22 +113,27 @@ export function watchHandlers(source: ScanSource): () => void {
   /** The minimum time between two scans, and what each outcome that a scan finds adds to it. */
   const MIN_REST_MS = 250
   const REST_PER_OUTCOME_MS = 5
+
   const { clock, closing } = source.journal
   if (source.settings.handlers.size === 0) return () => {}
+
   const requested = new Set<Run>()
   let isStopped = false
   let sleeping = new AbortController()
   /** In monotonic time. */
   let nextScanAtMs = 0
+
   const scanWithin = (ms: number): void => {
     if (clock.monotonicMs() + ms >= nextScanAtMs) return
     nextScanAtMs = clock.monotonicMs() + ms
     sleeping.abort(WAIT_ENDED)
   }
+
   const stopWaking = source.receiver.runtime.onWake(() => scanWithin(0))
   const stopObserving = observeRuns(source, (run) => {
     void run.ended.promise.then(() => scanWithin((run.retryAtMs ?? Infinity) - clock.nowMs()))
   })
+
   const stop = (): void => {
     isStopped = true
     stopWaking()
@@ -138,6 +143,7 @@ export function watchHandlers(source: ScanSource): () => void {
     for (const run of requested) run.isDropped = true
   }
   const isOver = (): boolean => isStopped
+
   const poll = async (): Promise<void> => {
     // The first scan ignores backoffs, because a restart may have brought the fix.
     for (let isFirst = true; !isOver(); isFirst = false) {
@@ -146,6 +152,7 @@ export function watchHandlers(source: ScanSource): () => void {
       // A failure was emitted as an event. The next poll tries again.
       await scan(source, found, isOver).catch(() => {})
       for (const { backoffMs } of found) if (backoffMs > 0) scanWithin(backoffMs)
+
       const due = found.filter(({ backoffMs }) => isFirst || backoffMs === 0)
       const request: RequestRun = (runner, outcome) => {
         if (isOver()) return undefined
@@ -156,6 +163,7 @@ export function watchHandlers(source: ScanSource): () => void {
       }
       await dispatch(source, due, request)
       await runSuspects(source, due, request)
+
       const restMs = Math.min(MIN_REST_MS + REST_PER_OUTCOME_MS * found.length, POLL_INTERVAL_MS)
       const restsUntilMs = clock.monotonicMs() + restMs
       const getWaitMs = (): number => Math.max(nextScanAtMs, restsUntilMs) - clock.monotonicMs()
@@ -165,6 +173,7 @@ export function watchHandlers(source: ScanSource): () => void {
       }
     }
   }
+
   closing.addEventListener('abort', stop)
   void poll()
   return stop
@@ -184,10 +193,12 @@ export async function runHandlersInPass<T extends Pick<ResumeSummary, 'total' | 
   /** The scan gets this long even if the pass has less, so that the count is true. */
   const MIN_SCAN_MS = 1000
   if (source.settings.handlers.size === 0) return await deliver()
+
   const { journal, place } = source
   const isOver = (): boolean => isPassOver(journal, plan)
   const waitFor = (work: Promise<unknown>): Promise<unknown> =>
     raceDeadline(journal.clock, work, plan.endsAtMs, plan.signal)
+
   const found: Found[] = []
   /** The latest run of each operation. */
   const runs = new Map<string, Run>()
@@ -196,6 +207,7 @@ export async function runHandlersInPass<T extends Pick<ResumeSummary, 'total' | 
     runs.set(toOperationKey(run.name), run)
     awaited.push(run.ended.promise)
   })
+
   const request: RequestRun = (runner, outcome) => {
     if (isOver() || runs.has(toOperationKey(outcome))) return undefined
     const run = runner.request(outcome, outcome.runs > 0, true)
@@ -204,23 +216,28 @@ export async function runHandlersInPass<T extends Pick<ResumeSummary, 'total' | 
     if (!run.isHandling) awaited.push(run.ended.promise)
     return run
   }
+
   const scansUntilMs = Math.max(plan.endsAtMs, journal.clock.monotonicMs() + MIN_SCAN_MS)
   const scanning = scan(source, found, isOver)
   const requesting = scanning.then(() => dispatch(source, found, request))
   // The scan's error is thrown after the delivery, which it must not hold up.
   requesting.catch(() => {})
+
   try {
     const result = await deliver()
     await raceDeadline(journal.clock, scanning, scansUntilMs)
     await waitFor(requesting)
+
     // Later runs belong to other calls, of which there may be no end.
     stopObserving()
     await waitFor(Promise.all(awaited))
     // Last, so that a job whose handler crashes it every time still does the rest of its work.
     await waitFor(runSuspects(source, found, request))
+
     const operations = new Set([...found.map(toOperationKey), ...runs.keys()])
     const handlersDue = [...operations].filter((id) => runs.get(id)?.isDue ?? true).length
     if (![...runs.values()].some((run) => run.hasCalledHandler)) return { ...result, handlersDue }
+
     // A handler may have queued a write. Count it, or a job that runs only while something is waiting would not run again.
     const open = await journal.waitForLastStep(journal.countOpen(), plan.endsAtMs)
     const here = sumDeliverable(open ?? []).filter((one) => one.endpoint === place.endpoint && isInScope(source, one))

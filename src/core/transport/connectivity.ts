@@ -83,6 +83,7 @@ export class Connectivity {
     const controller = new AbortController()
     const { signal } = controller
     const abort = (): void => controller.abort()
+
     const request = async ({ path = '', accept, ...init }: Ping): Promise<boolean> => {
       try {
         const response = await runtime.transport(
@@ -95,11 +96,14 @@ export class Connectivity {
         return false
       }
     }
+
     // A check that hangs must delay neither `close()` nor a page that has come back online.
     closing.addEventListener('abort', abort)
     const stopListening = runtime.onWake(abort)
+
     const responded = request(first).then((isReachable) => isReachable || (fallback && request(fallback)))
     const isReachable = await raceDeadline(runtime, responded, runtime.monotonicMs() + CHECK_TIMEOUT_MS, signal)
+
     abort()
     stopListening()
     closing.removeEventListener('abort', abort)

@@ -39,9 +39,11 @@ export function fetchWithLazyBody(
     !isNativeFetch(globalThis.fetch)
   )
     return undefined
+
   encoder ??= new TextEncoder()
   const bytes = encoder.encode(text)
   const length = String(bytes.length)
+
   const given = init?.headers ?? {}
   let headers: HeadersInit
   // `fetch` copies the headers anyway, so avoid building a `Headers` object unless the given headers may already
@@ -50,11 +52,13 @@ export function fetchWithLazyBody(
     headers = new Headers(given)
     headers.set('content-length', length)
   } else headers = { 'content-length': length, ...given }
+
   const body = createLazyStream(() => bytes, beforeSend)
   // `fetch` tees the body, in case it has to send it again (Fetch standard, "HTTP-network-or-cache fetch"). Replace
   // `tee` with a cheaper version: the built-in one creates two more streams and copies between them, which takes a
   // seventh of a request's CPU time.
   body.tee = () => [createLazyStream(() => new TextEncoder().encode(text), beforeSend), body]
+
   // Node 24.14 and 24.15 turn a 401 to a streamed body into a network error, unless `credentials` is `omit`
   // (https://github.com/nodejs/undici/issues/5018). Servers have no cookie jar, and explicit headers are still sent.
   const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, credentials: 'omit', body, headers }

@@ -44,10 +44,12 @@ export function undiciFetch({ dispatcher }: UndiciOptions = {}): typeof fetch {
     const beforeSend = (): void => {
       if (!maySend()) throw new Error('It is too late to send this request.')
     }
+
     // Without a body, the headers are the whole request, and undici does not say when it sends them. So such a request
     // counts as sent from here on. Otherwise a lost response would be reported as "not sent".
     if (bytes.length === 0) beforeSend()
     else headers['content-length'] = String(bytes.length)
+
     const response = await request(url, {
       method,
       headers,
@@ -56,10 +58,12 @@ export function undiciFetch({ dispatcher }: UndiciOptions = {}): typeof fetch {
       signal,
       ...(dispatcher ? { dispatcher } : {}),
     })
+
     const { statusCode: status, body: raw } = response
     const decompress = DECOMPRESSORS[String(response.headers['content-encoding']).toLowerCase()]
     // An error in either stream destroys the other, and is thrown where the response is read.
     const body = decompress ? pipeline(raw, decompress(), () => {}) : raw
+
     const hasBody = !NULL_BODY_STATUSES.has(status)
     // A status above 599 is left to the `Response` constructor, which rejects it.
     if (mayBeBare && hasBody && status < 600) return toBareResponse(response, body)
@@ -67,6 +71,7 @@ export function undiciFetch({ dispatcher }: UndiciOptions = {}): typeof fetch {
     const pairs = Object.entries(response.headers).map(([name, value]): [string, string] => [name, String(value)])
     return new Response(hasBody ? (body as unknown as ReadableStream) : null, { status, headers: pairs })
   }
+
   const plainFetch: typeof fetch = (input, init) => transport(input, init, () => true)
   return Object.assign(plainFetch, { transport })
 }

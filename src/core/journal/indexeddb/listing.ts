@@ -34,6 +34,7 @@ export async function listPage(
   const entries: JournalEntry[] = []
   let unreadable = 0
   let last: Position = after === undefined ? undefined : JSON.parse(after)
+
   for (;;) {
     const from = last
     const { rows, isLast } = await database.use('readonly', (store) => readChunk(store, filter, from))
@@ -46,6 +47,7 @@ export async function listPage(
       }
       last = toSortKey(row)
     }
+
     if (isLast) return { entries, unreadable }
   }
 }

@@ -34,6 +34,7 @@ export function durableObjectDriver(storage: {
   sync(): Promise<void>
 }): SqlDriver {
   mustBe(typeof storage?.sync === 'function', 'storage', 'the ctx.storage of a Durable Object')
+
   // Reads also wait for `sync()`, because they can see writes that are not durable yet:
   // https://developers.cloudflare.com/durable-objects/api/sqlite-storage-api/#sync
   const all: SqlDriver['all'] = async (sql, values) => {
@@ -41,6 +42,7 @@ export function durableObjectDriver(storage: {
     await storage.sync()
     return rows
   }
+
   return {
     all,
     async run(sql, values) {

@@ -93,6 +93,7 @@ export async function selectPrunable(
   after: Cursor | undefined,
 ): Promise<Page> {
   const [fromGroup, ...from] = readPruneCursor(after)
+
   const isDue = `(is_lean = 0 AND prunable_from_ms <= ?
     OR prunable_from_ms <= (SELECT cutoff.value FROM json_each(?) cutoff WHERE cutoff.key = kind))`
   const range = `SELECT id, ${PRUNE_GROUP} AS prune_group, prunable_from_ms, ${COLUMNS}
@@ -100,6 +101,7 @@ export async function selectPrunable(
   // Two ranges, because SQLite cannot seek to a row value that ends in the row ID.
   const sql = `${range} AND prunable_from_ms = ? AND id > ?
     UNION ALL ${range} AND prunable_from_ms > ? AND prunable_from_ms <= ? ORDER BY prunable_from_ms, id LIMIT ?`
+
   const rows: Row[] = []
   for (const [group, untilMs] of listPruneGroups(due)) {
     if (group < fromGroup || rows.length > limit) continue
@@ -108,6 +110,7 @@ export async function selectPrunable(
     const values = [...inRange, fromMs, fromId, ...inRange, fromMs, untilMs, limit + 1 - rows.length]
     rows.push(...(await readWithIndex(database, sql, values)))
   }
+
   const page = decodeRows(rows.slice(0, limit), decodeRow)
   const last = rows.length > limit ? rows[limit - 1] : undefined
   if (!last) return page

@@ -20,16 +20,19 @@ import { BACKUP_FORMAT, FILE_FORMAT } from './schema.ts'
 export function backUp(file: JournalFile, target: string): number {
   // If the source is itself a backup, keep its backup time, because the copy has no newer data.
   const atMs = file.format === BACKUP_FORMAT ? file.bornAtMs : file.applicationNowMs
+
   // Also refuse a leftover WAL or rollback journal at the target, because SQLite would apply it to the copy.
   const existing = ['', '-wal', '-journal'].map((end) => target + end).find((candidate) => existsSync(candidate))
   if (existing !== undefined)
     throw threadError('unavailable', `${existing} exists and is never overwritten. Pass a new path.`)
+
   const draft = `${target}.${Math.random().toString(36).slice(2)}.unfinished`
   try {
     closeSync(openSync(draft, 'wx', 0o600))
     // Writes a consistent snapshot, and accepts an empty file (https://www.sqlite.org/draft/lang_vacuum.html).
     file.run('VACUUM INTO ?', [draft])
     const count = markAsBackup(draft, atMs)
+
     syncFile(draft)
     linkOrCopy(draft, target)
     syncFolder(dirname(target))
@@ -39,6 +42,7 @@ export function backUp(file: JournalFile, target: string): number {
     const fault = toFault(errcode, code)
     // Rethrow these errors unchanged: they are about the source journal, not the backup file.
     if (fault === 'damaged' || isBusy(error)) throw error
+
     const next =
       fault === 'full'
         ? 'Free some space there, or use another disk'

@@ -52,10 +52,12 @@ export function isExistsError(error: unknown): boolean {
 export function toErrorResponse(id: number, error: unknown, { path, busyTimeoutMs }: ThreadSettings): TaskResult {
   const { fault: knownFault, errcode, code, message } = error as ThreadError
   if (knownFault !== undefined) return { id, fault: knownFault, message, detail: null }
+
   // Messages of system errors already begin with their code.
   const detail = errcode === undefined ? message : `SQLite error ${errcode}: ${message}`
   const fault = toFault(errcode, code)
   const answer = (text: string): TaskResult => ({ id, fault, message: text, detail })
+
   switch (fault) {
     case 'damaged':
       return answer(damagedFileError(path, message).message)

@@ -118,12 +118,14 @@ export function assertNotTruncated(path: string, file: string, pages: number, pa
 function listWalPages(file: string, pageSize: number): readonly number[] {
   const { size } = statSync(`${file}-wal`, { throwIfNoEntry: false }) ?? { size: 0 }
   if (size <= WAL_HEADER_BYTES) return []
+
   const pages: number[] = []
   const wal = openSync(`${file}-wal`, 'r')
   try {
     const head = Buffer.alloc(WAL_HEADER_BYTES)
     const frame = Buffer.alloc(FRAME_HEADER_BYTES)
     readSync(wal, head, 0, WAL_HEADER_BYTES, 0)
+
     for (
       let offset = WAL_HEADER_BYTES;
       offset + FRAME_HEADER_BYTES + pageSize <= size;

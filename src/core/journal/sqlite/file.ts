@@ -192,8 +192,10 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   const sqlite = process.getBuiltinModule('node:sqlite') as typeof import('node:sqlite') | undefined
   if (sqlite === undefined)
     throw threadError('unavailable', 'This Node has no node:sqlite. The SQLite journal needs Node 22.13 or later.')
+
   assertLocalFileSystem(settings)
   if (!existsSync(path)) createFile(sqlite.DatabaseSync, settings, nowMs)
+
   const file = realpathSync(path)
   const identity = identifyFile(path)
   const stats = statSync(path)
@@ -202,6 +204,7 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   if (stats.size === 0) throw damagedFileError(path, 'the file is empty')
   assertSafePermissions(settings, file)
   assertWalUsable(path, file)
+
   // Validate on a read-only connection. Closing a writable one would checkpoint the WAL into a file that may be
   // damaged.
   const reader = new sqlite.DatabaseSync(file, { readOnly: true })
@@ -209,10 +212,12 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   let checkpointer: DatabaseSync | undefined
   try {
     const bornAtMs = validateFile(reader, settings, file)
+
     db = new sqlite.DatabaseSync(file)
     configure(db, path)
     checkpointer = new sqlite.DatabaseSync(file)
     configure(checkpointer, path)
+
     if (identifyFile(path) !== identity)
       throw threadError('unavailable', `The journal ${path} was replaced while it was being opened. Call again.`)
     return { db, checkpointer, file, identity, bornAtMs }
@@ -244,15 +249,18 @@ function validateFile(db: DatabaseSync, { path, opensBackup }: ThreadSettings, f
       'foreign',
       `${path} is a database, but not a billonce journal. It was left unchanged. Use another path.`,
     )
+
   const format = Number(readPragma(db, 'user_version'))
   // Do not open an unconfirmed backup even for reading. After only a read, billonce could confirm a stored
   // PaymentIntent at Stripe.
   if (format === BACKUP_FORMAT && !opensBackup) throw unconfirmedBackupError(path)
   if (format > FILE_FORMAT && format !== BACKUP_FORMAT) throw newerFormatError(path, format)
+
   const missing = SCHEMA_OBJECTS.filter((part) => !parts.some((row) => row['name'] === part))
   if (format < 1 || missing.length > 0)
     throw damagedFileError(path, `format ${format}, missing: ${missing.join(', ') || 'nothing'}`)
   assertNotTruncated(path, file, Number(readPragma(db, 'page_count')), Number(readPragma(db, 'page_size')))
+
   const born = db.prepare('SELECT born_at_ms FROM journal').get()
   if (born === undefined) throw damagedFileError(path, 'it has no creation time')
   db.exec('COMMIT')

@@ -124,6 +124,7 @@ export class GroupCommit {
   #writeAll(group: QueuedWrite[], limit: number): readonly TaskResult[] | undefined {
     const answers: TaskResult[] = []
     let isWritten = false
+
     try {
       this.#file.assertFormat()
       // The group grows while the loop runs.
@@ -133,17 +134,20 @@ export class GroupCommit {
         this.#channel.receive()
         group.push(...this.#waiting.splice(0, limit - group.length))
       }
+
       isWritten = true
       this.#file.statement('COMMIT').run()
       return answers
     } catch (error) {
       this.#file.rollBack()
+
       // If COMMIT failed, reject every write that changed a row: it may not be on disk, so its request must not be
       // sent. Retry the writes that changed nothing, one by one. If a statement failed before COMMIT, retry all writes
       // one by one. Keep the connection open: a new one would treat this transaction's WAL frames as committed,
       // although the kernel may have dropped them.
       const again = group.filter((_, index) => group.length > 1 && !(isWritten && hasChangedRows(answers[index])))
       const lost = group.filter((waiting) => !again.includes(waiting))
+
       for (const waiting of again) waiting.isAlone = true
       this.#waiting = [...again, ...this.#waiting]
       this.#channel.answer(lost.map(({ task }) => toErrorResponse(task.id, error, this.#settings)))

@@ -248,6 +248,7 @@ function readSettings(options: SqliteJournalOptions): ThreadSettings {
   const { busyTimeoutMs = 30_000, allowNetworkFileSystem = false, settle = 'flushed', opensBackup = false } = options
   const named = options.path ?? undefined
   mustBe(named === undefined || typeof named === 'string', 'path', 'the path of a file')
+
   // Resolve the path now, so that a later `chdir` does not switch to another journal.
   const { path, isNamed, warning } = readPlace(named)
   if (path === undefined) {
@@ -256,17 +257,20 @@ function readSettings(options: SqliteJournalOptions): ThreadSettings {
       "is the URL of a database, but sqliteJournal needs the path of a file. For PostgreSQL, pass the client postgresJournal({ pool, schema: 'billonce' }) from billonce/postgres",
     )
   }
+
   if (typeof busyTimeoutMs !== 'number' || !(busyTimeoutMs >= 0 && busyTimeoutMs <= 2 ** 31 - 1)) {
     throw new InvalidInputError('busyTimeoutMs', 'busyTimeoutMs must be a number of milliseconds from 0 to 2^31 - 1.')
   }
   if (settle !== 'flushed' && settle !== 'lazy') {
     throw new InvalidInputError('settle', "settle must be 'flushed' or 'lazy'.")
   }
+
   if (warning !== undefined && !warned.has(warning)) {
     warned.add(warning)
     if (hasLogger()) writeLog('warn', `billonce: ${warning}`)
     else process.emitWarning(warning, 'BillonceWarning')
   }
+
   return { path, isNamed, busyTimeoutMs, allowNetworkFileSystem, isLazy: settle === 'lazy', opensBackup }
 }
 

@@ -89,6 +89,7 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   const [beyond, order] = isNewestFirst ? ['<', 'ORDER BY id DESC'] : ['>', 'ORDER BY id']
   const last = selectLastId(file)
   const from = reading.from || after || (isNewestFirst ? last + 1 : 0)
+
   const index = reading.from === 0 ? chooseIndex(file, conditions) : undefined
   const isOpen = index?.name === 'entries_open'
   const isOfPlace = isOpen && conditions.endpoint !== null && conditions.scope !== null
@@ -96,6 +97,7 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   // `entries_open` for the first page only, and scan the table for the later pages.
   const hasMany = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE_ROWS}`
   const isCostly = isOpen && !isOfPlace && after > 0 && file.all(hasMany).length > 0
+
   if (index !== undefined && !isCostly) {
     // These indexes have each state's rows in ID order, so SQLite merges the states and stops at the limit.
     const parts =
@@ -112,10 +114,12 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
       limit,
     )
   }
+
   reading.from = isNewestFirst ? from - SLICE_ROWS : from + SLICE_ROWS
   const slice = isNewestFirst ? [reading.from, from - 1] : [from + 1, reading.from]
   const sql = `SELECT id, ${COLUMNS} FROM entries ${chooseScanIndex(file, conditions)} WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
   reading.rows.push(...file.all(sql, [...slice, ...values, limit + 1 - reading.rows.length]))
+
   const isDone = reading.rows.length > limit || (isNewestFirst ? reading.from <= 1 : reading.from >= last)
   return isDone ? toRawPage(reading.rows, limit) : undefined
 }
@@ -220,6 +224,7 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
   const namesAtMs = new Map(names)
   const from = (after === null ? [0, '', -Infinity, 0] : JSON.parse(after)) as PruneCursor
   const [fromLean, fromKind, fromMs, fromId] = from
+
   const rows: SqliteRow[] = []
   for (const isLean of [0, 1]) {
     for (
@@ -230,6 +235,7 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
       const untilMs = Math.max(isLean === 0 ? bodiesAtMs : -Infinity, namesAtMs.get(kind) ?? -Infinity)
       const isBefore = isLean < fromLean || (isLean === fromLean && kind < fromKind)
       if (isBefore || untilMs === -Infinity || rows.length > limit) continue
+
       const [ms, id] = isLean === fromLean && kind === fromKind ? [fromMs, fromId] : [-1e300, 0]
       const range = `SELECT id, is_lean, prunable_from_ms, ${COLUMNS} FROM entries INDEXED BY entries_prunable
         WHERE endpoint = ? AND scope = ? AND is_lean = ? AND kind = ?`
@@ -240,6 +246,7 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
       rows.push(...file.all(sql, [...group, ms, id, ...group, ms, untilMs, limit + 1 - rows.length]))
     }
   }
+
   const last = rows[limit - 1]
   const page = rows.slice(0, limit).map(toStored)
   if (rows.length <= limit || last === undefined) return { rows: page, next: null }

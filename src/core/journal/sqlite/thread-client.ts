@@ -42,10 +42,12 @@ class Thread {
     this.#path = settings.path
     const threads = loadWorkerThreads()
     warnIfEphemeral(settings.path)
+
     // Use a dedicated channel, because in Deno the worker cannot poll `parentPort` for messages.
     const { port1, port2 } = new threads.MessageChannel()
     this.#port = port1
     this.#worker = startWorker(threads, settings, port2)
+
     port1.on('message', (answers: readonly TaskResult[]) => {
       const isUnderWay = this.#inbox.length > 0
       this.#inbox.push(...answers)
@@ -54,6 +56,7 @@ class Thread {
     this.#worker.on('error', (error) => {
       this.#cause = error
     })
+
     this.#ended = new Promise((resolve) => {
       this.#worker.on('exit', () => {
         onEnd()
@@ -239,6 +242,7 @@ function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePo
   // Node before 22.18 runs TypeScript only with a flag, and then prints a warning for each thread.
   const needsFlag = !isText && process.version.startsWith('v22.')
   const execArgv = needsFlag ? ['--experimental-strip-types', '--disable-warning=ExperimentalWarning'] : []
+
   try {
     // Do not inherit the application's flags or environment, which may preload modules.
     return new threads.Worker(program, {
