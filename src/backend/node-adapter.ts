@@ -92,6 +92,7 @@ async function toFetchRequest(
   const init = { method, headers: all.map(([name, value]): [string, string] => [name, String(value)]) }
   const href = `http://${String(headers['host'] ?? 'localhost')}${originalUrl}`
   if (method === 'GET' || method === 'HEAD') return new Request(href, init)
+
   const bufferedBody = [rawBody, body].find(
     (candidate) => typeof candidate === 'string' || candidate instanceof Uint8Array,
   )
@@ -103,6 +104,7 @@ async function toFetchRequest(
     body: isRead ? '' : ((bufferedBody as BodyInit | undefined) ?? stream),
   })
   if (!isRead) return webRequest
+
   // Other middleware has consumed the body. Set `bodyUsed`, so that a handler that needs the bytes reports that.
   await webRequest.text()
   if (body !== undefined && /\bjson\b/i.test(String(headers['content-type']))) parsedBodies.set(webRequest, body)
@@ -133,6 +135,7 @@ function createBodyStream(request: NodeRequest): {
     isDropped = true
     request.resume()
   }
+
   const listen = (controller: ReadableStreamDefaultController<Uint8Array>): void => {
     isListening = true
     request.on('data', (chunk: Uint8Array) => {
@@ -147,6 +150,7 @@ function createBodyStream(request: NodeRequest): {
       if (!isDropped) controller.error(error)
     })
   }
+
   const stream = new ReadableStream<Uint8Array>(
     {
       pull(controller) {

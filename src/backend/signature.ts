@@ -32,6 +32,7 @@ export async function checkStripeSignature(
   const signatures = items.filter(([name]) => name === 'v1').map(([, value = '']) => value)
   if (time === undefined || !/^\d{1,12}$/.test(time) || signatures.length === 0)
     return { code: 'missing', why: describeMissingHeader('Stripe-Signature') }
+
   const encoder = new TextEncoder()
   const algorithm = { name: 'HMAC', hash: 'SHA-256' }
   const signed = encoder.encode(`${time}.${body}`)
@@ -42,6 +43,7 @@ export async function checkStripeSignature(
     )
   })
   if (!(await Promise.all(checks)).includes(true)) return { code: 'wrong' }
+
   // Like Stripe's SDK, accept a timestamp in the future.
   const why = checkSignatureAge(Math.max(0, nowMs - Number(time) * 1000))
   return why === undefined ? undefined : { code: 'too-old', why }

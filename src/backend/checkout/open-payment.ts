@@ -96,6 +96,7 @@ function findRecent<Recent extends { readonly atMs: number }>(
 async function askProvider(client: ClientInternals, target: JournalEntry): Promise<LookUpResult> {
   const { calls, handlers, journal, receiver } = client
   const finding = await receiver.lookUp(target)
+
   if (finding.found === 'unclear') {
     const { open, reply } = finding
     if (reply?.status === 400 || reply?.status === 404) {
@@ -103,23 +104,28 @@ async function askProvider(client: ClientInternals, target: JournalEntry): Promi
       const isNotFound = receiver.findDialect(target)?.correctResponse?.(reply).status !== 401
       return { kind: 'no-answer', isNotFound }
     }
+
     // `classify` goes first, because a wrapper may change the link. Only `open` accepts a form without its link.
     const classified = reply?.status === 200 ? receiver.classify(target, reply) : undefined
     const verdict = classified?.kind === 'accepted' ? classified : open
     if (!verdict) return NO_ANSWER
+
     // That a form is unpaid is stored for its alert, which needs no write for each poll.
     if (journal.clock.nowMs() > (target.notes?.unpaidAtMs ?? target.namedAtMs) + HOUR_MS)
       await recordLookUp(client, target, finding)
     return { kind: 'in-progress', progress: verdict.progress, nextAction: verdict.nextAction ?? null }
   }
+
   // Not stored: a page's polls would add up to "not applied" for a payment whose key the provider has forgotten.
   if (finding.found === 'nothing') return { kind: 'answered' }
+
   // The rule is passed here too, for a dialect that `apiDialect` has not made.
   const { entry, refuse } = await recordLookUp(client, target, finding, applyLookUpToTry)
   // The failure counts once no attempt can still arrive. Each resend would restart that wait.
   if (refuse === 'too-soon')
     await journal.tryChange(entry, advance(entry, { kind: 'ended', reason: 'recorded-failure' }, journal.clock.nowMs()))
   if (refuse) return { kind: 'not-stored' }
+
   await handlers.runForCall(entry, calls.createBudget())
   return { kind: 'answered' }
 }

@@ -119,6 +119,7 @@ export class OrderPayment {
   async refresh(): Promise<Outcome> {
     await this.#update('ask')
     const state = rules.decideOrderState(this.#revisions)
+
     // The journal keeps the first response, so only the look-up shows that the customer has paid and a capture is pending.
     const isProcessing = (one: JournalEntry): boolean => {
       const result = this.#getResult(one)
@@ -128,12 +129,14 @@ export class OrderPayment {
     const entry =
       state.kind === 'unpaid' ? (forms.find(isProcessing) ?? forms.at(-1) ?? this.#revisions.at(-1)) : state.entry
     if (!entry) throw new NotFoundError("The journal has no try for this order in this client's scope and endpoint.")
+
     for (const due of this.#revisions.filter((one) => one === entry || one.state === 'succeeded'))
       await this.#runHandler(due)
     const outcome = buildOutcome(
       this.#client,
       entry.state === 'accepted' && isProcessing(entry) ? { ...entry, progress: 'processing' } : entry,
     )
+
     const unanswered = this.#listPayable().find((one) => {
       const result = this.#getResult(one)
       if (one.contradiction || rules.hasOtherReceipt(one) || result.kind !== 'no-answer') return false
@@ -141,6 +144,7 @@ export class OrderPayment {
       return !(state.kind === 'paid' && one.state === 'rejected' && result.isNotFound)
     })
     if (!unanswered) return outcome
+
     const cause = this.#client.receiver.findLookUp(unanswered)
       ? 'the provider gave no answer to its look-up. Call refresh again later'
       : "it cannot be looked up. That needs a lookUp, or statusPath and the provider's first response"
@@ -258,10 +262,12 @@ export class OrderPayment {
     const lengthMs = Math.min(MAX_RESEND_MS, receiver.getFacts('charge').window.lengthMs)
     const options = { operationId: this.#id, revision, sendBeforeMs: lengthMs }
     const { call } = readCall(this.#client, this.#definition, params, options)
+
     const { isHosted } = settings.dialect
     const fingerprint = { ...call.operation.fingerprint, [TRY_FIELD]: digest, ...(isHosted && { [FORM_FIELD]: '' }) }
     const operation = { ...call.operation, fingerprint }
     const budget = calls.createBudget(Math.min(MAX_CHARGE_MS, settings.policy.deadlineMs))
+
     try {
       // With shared IDs, a plain decline would allow no next revision, because another journal might have sent this one.
       const outcome = await calls.run({ ...call, operation, names: 'own', resendForMs: lengthMs }, budget)

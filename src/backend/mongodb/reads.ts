@@ -105,6 +105,7 @@ export async function readPage(
 ): Promise<Page> {
   mustBe(after === undefined || /^\d{16} /.test(after), 'after', 'a cursor from this journal')
   const [beyond, upTo] = direction === 1 ? ['$gt', '$lte'] : ['$lt', '$gte']
+
   let rows: Row[] = []
   for (const slot of SLOTS) {
     for (const selection of selections) {
@@ -116,11 +117,13 @@ export async function readPage(
         { $limit: limit + 1 },
         { $replaceRoot: { newRoot: `$${slot}` } },
       ])
+
       // A row that has just moved is found twice.
       const merged = new Map([...rows, ...found].map((row) => [row.position, row]))
       rows = [...merged.values()].sort((a, b) => (a.position < b.position ? -direction : direction))
     }
   }
+
   const page = decodeRows(rows.slice(0, limit), decodeRow)
   return rows.length > limit ? { ...page, next: rows[limit - 1]?.position } : page
 }

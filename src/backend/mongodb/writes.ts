@@ -25,15 +25,18 @@ export async function insertEntry(
 ): Promise<InsertResult> {
   const { collection } = open
   const [_id, keyId, row] = [toDocumentId(entry), toKeyId(entry), createRow(entry)]
+
   for (let tries = 1; tries <= MAX_TRIES; tries++) {
     // A first revision needs no read: the unique indexes are its precondition.
     const documents = tries === 1 && seen.length === 0 ? [] : await findOperations(open, [{ _id }, { keys: keyId }])
     const rows = documents.flatMap(listRows).filter((one) => toDocumentId(one) === _id || toKeyId(one) === keyId)
     // Only this call has this position, so its write was applied, and the response was lost.
     if (rows.some(({ position }) => position === row.position)) return { inserted: true }
+
     const found = rows.map(decodeRow)
     if (rows.some((one) => toKeyId(one) === keyId) || !isUnchangedSinceRead(found, seen))
       return { inserted: false, found }
+
     assertFits([...rows, row])
     const [stored] = documents
     const fields = { keys: [...rows, row].map(toKeyId), newest: row, earlier: rows }
@@ -42,6 +45,7 @@ export async function insertEntry(
       : collection.insert({ _id, ...fields }))
     if (isApplied) return { inserted: true }
   }
+
   throw new JournalUnavailableError('MongoDB has a conflicting write that it has not confirmed yet. Call again.', {
     fault: 'timeout',
   })

@@ -52,6 +52,7 @@ async function dispatch(request: Request, pathname: string, handlers: RouteHandl
     const hint = `If ${JSON.stringify(request.headers.get('origin')?.slice(0, 100))} is your page, add it to allowedOrigins.`
     throw new HttpError(405, 'wrong-method', `This origin is not allowed.\n${hint}`)
   }
+
   const handlePost = /\/charges\/?$/.test(pathname) ? handleCharge : /\/webhook\/?$/.test(pathname) && handleWebhook
   // Some proxies decode the path, so an order ID may contain slashes here.
   const [, inPath] = /\/charges\/(.+?)\/?$/.exec(pathname) ?? []
@@ -64,10 +65,12 @@ async function dispatch(request: Request, pathname: string, handlers: RouteHandl
   }
   if (handlePost || inPath !== undefined)
     throw new HttpError(405, 'wrong-method', `This URL only accepts ${handlePost ? 'POST' : 'GET'}.`)
+
   // Accept a signed webhook on any path. A merchant who only uses Stripe Checkout has this one route, and may mount it
   // anywhere.
   if (handleWebhook && request.method === 'POST' && request.headers.has('stripe-signature'))
     return await handleWebhook()
+
   // The browser tests its connection and the CORS settings with a HEAD request, so do not report that as an error.
   if (request.method === 'HEAD') return new Response(null, { status: 404 })
   const paths = handleWebhook ? '…/charges, …/charges/{id} or …/webhook' : '…/charges or …/charges/{id}'

@@ -24,6 +24,7 @@ export function createBatchHandlers(sql: Statements, database: Pick<Database, 'c
     const sentAtMs = Date.now()
     const [row] = await runPreferringProcedure(query, database.calls, text, [String(lockMs), ...lists])
     if (!row || row['now_ms'] === null) return undefined
+
     if ('synchronous' in row && !['on', 'remote_apply'].includes(String(row['synchronous'])))
       throw postgresJournalError(
         'This server does not let commits wait for its disk, so a power cut could lose them. Use another server.',
@@ -32,6 +33,7 @@ export function createBatchHandlers(sql: Statements, database: Pick<Database, 'c
     database.clock.adjust(row['now_ms'], sentAtMs)
     return row
   }
+
   // If a PostgreSQL backend is terminated while its commit waits for the synchronous standby, the rows become visible,
   // but a failover would lose them. So after a lost response, wait for the standby again before reporting success.
   const confirmed = <Ask, Answer>(handler: BatchHandler<Ask, Answer>): BatchHandler<Ask, Answer> => ({
@@ -42,6 +44,7 @@ export function createBatchHandlers(sql: Statements, database: Pick<Database, 'c
       return answers
     },
   })
+
   return {
     insert: confirmed(createInsertHandler(sql, write)),
     replace: confirmed(createReplaceHandler(sql, write)),
@@ -63,6 +66,7 @@ function createInsertHandler(sql: Statements, write: Write): BatchHandlers['inse
       const rows = asks.map(({ ask }) => ask.row)
       const seen = asks.map(({ ask }) => ask.seen)
       const lists = toColumnArrays(rows)
+
       const [only] = asks.length === 1 ? asks : []
       if (only?.ask.seen === '') {
         if (await write(query, sql.insertOne, lockMs, takeFirstValues(lists))) return [null]
@@ -70,10 +74,12 @@ function createInsertHandler(sql: Statements, write: Write): BatchHandlers['inse
         const there = (await selectConflicts(query, sql, rows)).get(only.ask.row.key_id)
         if (there) return [only.isInDoubt && hasSameEntry(there, only.ask.row) ? null : there]
       }
+
       const answer = await write(query, sql.insert, lockMs, [...lists, seen])
       const done = parseCommaList(answer?.['keys'])
       const others = rows.filter((row) => !done.has(row.key_id))
       const found = others.length > 0 ? await selectConflicts(query, sql, others) : new Map<string, ResultRow[]>()
+
       return asks.map(({ ask: { row }, isInDoubt }) => {
         if (done.has(row.key_id)) return null
         const there = found.get(row.key_id) ?? []
@@ -119,6 +125,7 @@ function createRemoveHandler(sql: Statements, write: Write): BatchHandlers['remo
         items.map(({ entry }) => toKindId(entry.kind)),
       ])
       const done = parseCommaList(answer?.['done'])
+
       const answers: boolean[] = []
       for (const [task, { ask, isInDoubt }] of asks.entries()) {
         const isDone = done.has(String(task))

@@ -77,6 +77,7 @@ export function classifyDriverError(error: unknown): Failure {
     const { fault, message, cause } = error
     return { kind: 'known', isConnectionOver: false, isRefusal: false, fault, message, cause }
   }
+
   const { code, message } = (typeof error === 'object' && error !== null ? error : {}) as {
     code?: unknown
     message?: unknown
@@ -95,6 +96,7 @@ export function classifyDriverError(error: unknown): Failure {
       cause,
     }
   }
+
   const begins = (codes: readonly string[]): boolean => codes.some((prefix) => state.startsWith(prefix))
   const [fault, text] = FAULT_BY_SQLSTATE[state] ??
     FAULT_BY_SQLSTATE[state.slice(0, 2)] ?? [

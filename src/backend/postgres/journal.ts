@@ -88,6 +88,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
   const groups = createBatchHandlers(sql, database)
   const leases = new Leases((run) => database.run(run), sql)
   const poller = new Poller((run) => database.run(run), sql, settings.pollMs)
+
   const methods = createStoreMethods(settings.names, sql, {
     insert: (ask) => database.runBatched(groups.insert, ask),
     replace: (row) => database.runBatched(groups.replace, row),
@@ -96,6 +97,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
     history: (id) => database.runBatched(groups.history, id),
     ask: (run) => database.run(run),
   })
+
   return {
     ...methods,
     ...rejectStaleReads(
@@ -174,12 +176,14 @@ function readSettings(options: PostgresJournalOptions): DatabaseSettings {
       'options',
       "postgresJournal needs options with a pool, such as postgresJournal({ pool, schema: 'billonce' }).",
     )
+
   const { pool, migrate = true, connections = 4, timeoutMs = 30_000, pollMs = 1000, allowFsyncOff = false } = options
   const whole = (value: number, field: string, min: number, max: number): number => {
     if (!Number.isSafeInteger(value) || value < min || value > max)
       throw new InvalidInputError(field, `${field} must be a whole number from ${min} to ${max}.`)
     return value
   }
+
   return {
     names: readTableNames(options),
     pool: readPool(pool),

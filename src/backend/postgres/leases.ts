@@ -32,16 +32,19 @@ export class Leases {
     const size = Math.min(limit, most)
     const placeId = toPlaceId(place)
     const from = readCursor(after)
+
     for (;;) {
       const own = [owner, ...this.#deadOwners]
       const values = [placeId, from, kinds, due, own, size, owner, holdMs, sinceMs]
       const rows = await this.#run((query) => query(this.#sql.take, values))
       const page = decodeRowPage(rows)
       if (rows.length >= size) return { ...page, next: String(rows.at(-1)?.['at']) }
+
       const [left] = await this.#run((query) => query(this.#sql.left, [placeId, kinds, owner]))
       const hasNewDeadOwner = this.#detectDeadOwners((left?.['holders'] as readonly string[] | null) ?? [])
       // A dead owner's entries can be leased now, without waiting for the leases to expire.
       if (hasNewDeadOwner && rows.length === 0) continue
+
       const nextAtMs = left?.['next_at_ms']
       const strange = Number(left?.['strange'] ?? 0)
       return {

@@ -109,6 +109,7 @@ export async function countByState(ask: RunStatement, names: TableNames, filter:
   const { endpoint, scope } = filter
   const { wanted, values } = buildFilter(filter, 1, names)
   const counted = `state, count(*) FILTER (WHERE ${wanted}) AS count`
+
   let ranges = listOpenIndexConditions(filter)
   if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
     const ofPlace = buildAfterCondition(`$${values.push(toPlaceId({ endpoint, scope }))}`, '0')
@@ -117,9 +118,11 @@ export async function countByState(ask: RunStatement, names: TableNames, filter:
     const all = { name: 'entries_settled', ranges: [IS_DELIVERABLE, IS_WAITING, IS_SETTLED], values: [] } as const
     ranges = (await findUsableIndex(ask, names, [all]))?.ranges ?? []
   }
+
   const rows: ResultRow[] = []
   for (const range of ranges)
     rows.push(...(await ask(`SELECT ${counted} FROM ${entries} WHERE ${range} GROUP BY state`, values)))
+
   const sliced = `SELECT ${counted}, (max(max(id)) OVER ())::text AS last
     FROM (SELECT * FROM ${entries} WHERE id > $${values.length + 1} ORDER BY id LIMIT ${SLICE_ROWS}) slice GROUP BY state`
   let from: unknown = ranges.length === 0 ? '0' : undefined
@@ -128,6 +131,7 @@ export async function countByState(ask: RunStatement, names: TableNames, filter:
     rows.push(...some)
     from = some[0]?.['last']
   }
+
   const counts: Record<string, number> = {}
   for (const { state, count } of rows) counts[String(state)] = (counts[String(state)] ?? 0) + Number(count)
   return counts
@@ -143,6 +147,7 @@ function buildFilter(
   const values: unknown[] = []
   const conditions = ['true']
   const parameter = (value: unknown): string => `$${first + values.push(value) - 1}`
+
   for (const [column, value] of Object.entries({ endpoint, scope, kind, operation_id: operationId }))
     if (value !== undefined) conditions.push(`${column} = ${parameter(value)}`)
   if (states !== undefined) conditions.push(`state = ANY(${parameter(states)}::text[])`)
@@ -156,6 +161,7 @@ function buildFilter(
       AND other.subject_id = ${entries}.subject_id AND other.id <> ${entries}.id AND other.state || '' IN ${PAID_STATES} OFFSET 0)`
     conditions.push(IS_FLAGGED, `(${FLAGGED.hasOwnCause} OR ${hasOtherPayment})`)
   }
+
   return { wanted: conditions.join(' AND '), values }
 }
 
@@ -191,16 +197,19 @@ function listFittingIndexes(filter: SqlFilter, parameter: string): IndexRanges[]
   const { endpoint, scope, operationId, keyPrefix, contradicted, flagged, unhandled, states } = filter
   const startsAlike = (column: string, length: number): string =>
     `left(${column}, ${length}) = left(${parameter}::text, ${length})`
+
   if (operationId !== undefined) {
     const range = startsAlike('operation_id', INDEXED_OPERATION_LENGTH)
     return [{ name: 'entries_by_operation', ranges: [range], values: [operationId] }]
   }
+
   if (keyPrefix !== undefined) {
     // U+10FFFF works as an upper bound, because no key contains it.
     const start = `left(${parameter}::text, ${INDEXED_KEY_LENGTH})`
     const range = `left(key, ${INDEXED_KEY_LENGTH}) BETWEEN ${start} AND ${start} || chr(1114111)`
     return [{ name: 'entries_by_prefix', ranges: [range], values: [keyPrefix] }]
   }
+
   if (contradicted || flagged || unhandled) {
     return [
       ...(unhandled ? [{ name: 'entries_unhandled', ranges: [IS_UNHANDLED], values: [] } as const] : []),
@@ -208,13 +217,16 @@ function listFittingIndexes(filter: SqlFilter, parameter: string): IndexRanges[]
       { name: 'entries_flagged', ranges: [WAS_FLAGGED], values: [] },
     ]
   }
+
   const ranges = ENTRY_STATES.filter((state) => states?.includes(state)).map((state) => `state = '${state}'`)
   if (states?.every(isOpenState)) {
     const isOfPlace = endpoint !== undefined && scope !== undefined
     return isOfPlace || ranges.length === 0 ? [] : [{ name: 'entries_open', ranges, values: [] }]
   }
+
   if (scope !== undefined)
     return [{ name: 'entries_by_scope', ranges: [startsAlike('scope', INDEXED_SCOPE_LENGTH)], values: [scope] }]
+
   // Use the index of final states only if the filter has nothing but final states. With a further condition, one
   // statement might read every entry in a state to find a few matches.
   if (!hasOnlyStates(filter) || !states || states.some(isOpenState)) return []

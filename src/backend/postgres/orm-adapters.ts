@@ -33,8 +33,10 @@ export function drizzleAdapter<Tx extends { execute(query: never): PromiseLike<u
     'db',
     "Drizzle on a pg Pool. On a single Client, concurrent transactions commit and roll back each other's writes",
   )
+
   // Drizzle adds no `error` listener to a transaction's connection, so a broken one would crash the process.
   ignoreCheckedOutErrors(db.$client)
+
   return {
     transaction: (work) => db.transaction(work),
     wrap(transaction) {

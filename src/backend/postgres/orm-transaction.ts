@@ -66,11 +66,13 @@ export async function runOrmTransaction<T>(
   let finished: { readonly result: T } | undefined
   let isLate = false
   let onLate: (() => void) | undefined
+
   const run = async (transaction: unknown): Promise<void> => {
     if (isLate) throw createTimeoutError()
     const client = adapter.wrap(transaction)
     const query = createTransactionQuery(client)
     markOrmClient(client)
+
     const late = new Promise<undefined>((resolve) => (onLate = () => resolve(undefined)))
     const running = work(transaction, client).then((result) => ({ result }))
     const inTime = await Promise.race([running, late])
@@ -78,11 +80,13 @@ export async function runOrmTransaction<T>(
       if (!adapter.rejectsLateQueries && !(await endConnection(query))) await running
       throw createTimeoutError()
     }
+
     // If the callback has swallowed an SQL error, COMMIT rolls back without an error. Run SELECT 1 first, because it
     // does throw.
     await query('SELECT 1 AS ok')
     finished = inTime
   }
+
   const hasEnded = await raceTimeout(
     Promise.resolve(adapter.transaction(run)).then(() => true),
     MAX_TRANSACTION_MS,
@@ -92,6 +96,7 @@ export async function runOrmTransaction<T>(
     onLate?.()
     throw createTimeoutError()
   }
+
   // If the callback calls `trx.rollback()`, Knex resolves instead of rejecting. Do not report that as a commit.
   if (!finished) throw new Error('The ORM ended the transaction before its callback had finished.')
   return finished.result

@@ -101,6 +101,7 @@ export async function enqueueIn(
   const { clock, store } = journal
   if (journal.closing.aborted)
     throw new ClientClosedError('The client was closed. Nothing was written and nothing was sent by this call.')
+
   if (typeof write === 'object') registerDefinition({ settings, receiver }, write)
   const definition = typeof write === 'object' ? write : receiver.definitions.get(write)
   mustBe(definition, 'write', "'charge', 'usage', 'credits' or a definition")
@@ -108,6 +109,7 @@ export async function enqueueIn(
   for (const name of ['background', 'deadlineMs', 'signal'])
     if (name in options) throwInvalid(name, 'cannot be used with enqueueIn: it does not wait')
   if (!store.within) throwInvalid('billing', 'must be a client with a postgresJournal')
+
   // The limit on unsent entries is not checked here, so that a full backlog cannot fail the caller's transaction. Emit
   // only failure and warning events, because the entry is not committed yet and may be rolled back.
   const events = new Events()
@@ -115,6 +117,7 @@ export async function enqueueIn(
     if (['conflict', 'hidden-characters', 'revision-refused', 'storage-fault', 'suspicious-id'].includes(event.type))
       journal.events.emit(event)
   })
+
   const within = new Journal(await store.within(transaction), events, journal.settings)
   const { kind, entry } = await openEntry({ journal: within, receiver }, { ...call, background: true })
   warnIfOlderThanJournal(entry)

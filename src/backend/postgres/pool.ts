@@ -87,6 +87,7 @@ export class Connections<Prepared> {
   ): Promise<T> {
     let isUsable = false
     let hasBegun = false
+
     const use = async (client: PostgresPoolClient): Promise<T> => {
       try {
         const rows = await runAll(client, opening)
@@ -102,6 +103,7 @@ export class Connections<Prepared> {
         throw error
       }
     }
+
     return await withLiveClient(this.#pool, performance.now() + limitMs, use, {
       mayRetry: () => !hasBegun,
       isUsableAfter: () => isUsable,
@@ -151,21 +153,25 @@ export async function withClient<T>(
 ): Promise<T> {
   let isLate = false
   let checkedOut: CheckedOutClient | undefined
+
   const work = async (): Promise<{ readonly result: T } | undefined> => {
     const client = await pool.connect()
     if (isLate) {
       client.release()
       return undefined
     }
+
     checkedOut = new CheckedOutClient(client)
     const result = await use(client)
     if (checkedOut.isStandbySkipped) throw new Error('The wait of a commit for the synchronous standby was canceled.')
     return { result }
   }
+
   const finished = await raceTimeout(work(), Math.max(1, untilMs - performance.now())).catch((error: unknown) => {
     checkedOut?.release(isUsableAfter(error))
     throw error
   })
+
   isLate = !finished
   checkedOut?.release(!isLate)
   if (!finished) throw new JournalUnavailableError('The database did not answer in time.', { fault: 'timeout' })
@@ -190,6 +196,7 @@ export async function withLiveClient<T>(
       hasConnected = true
       return use(client)
     }
+
     try {
       return await withClient(pool, untilMs, useClient, isUsableAfter)
     } catch (error) {

@@ -62,6 +62,7 @@ export function buildProceduresDdl(procedures: readonly Procedure[]): string {
       CREATE OR REPLACE PROCEDURE ${one.name}(${listTypes(one).join(', ')}, INOUT ${one.output.name} ${one.output.type})
         LANGUAGE plpgsql SET enable_seqscan = off SET search_path FROM CURRENT AS $body$${buildBody(one)}$body$;`,
   )
+
   // After a baseline migration from pg_dump, the session's `search_path` is an empty string. pg_dump would write that
   // as `SET search_path TO` without a value, a syntax error that fails the restore. So use the session's default, and
   // if that is empty too, `SET … = ''`, which stores a quoted empty name.
@@ -98,12 +99,14 @@ export async function inspectProcedures(
       procedures.map(buildBody),
     ],
   )
+
   const calls = new Map<string, string>()
   const unrestorable: string[] = []
   for (const procedure of procedures) {
     const { statement, name, output } = procedure
     const row = rows.find(({ body }) => body === buildBody(procedure))
     if (!row) continue
+
     const marks = listTypes(procedure).map((_type, index) => `$${index + 1}`)
     calls.set(statement, `CALL ${name}(${marks.join(', ')}, ${output.argument}::${output.type})`)
     if (String(row['has_empty_path']) === 'true') unrestorable.push(name)

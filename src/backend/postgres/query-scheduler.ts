@@ -123,11 +123,13 @@ export class QueryScheduler {
         reject,
       })
     })
+
     const settled: Promise<void> = promise.then(
       () => void this.#open.delete(settled),
       () => void this.#open.delete(settled),
     )
     this.#open.add(settled)
+
     this.#schedule()
     return promise
   }
@@ -182,10 +184,12 @@ export class QueryScheduler {
   async #runBatch(group: readonly Job[]): Promise<void> {
     const handler = group[0]?.handler
     if (!handler) return
+
     const isShared = group.length > 1
     const untilMs = Math.min(...group.map((job) => job.untilMs))
     const leftMs = Math.max(1, Math.floor(untilMs - performance.now() - RESPONSE_MARGIN_MS))
     const lockMs = Math.min(leftMs, isShared ? LOCK_TIMEOUT_MS.inGroup : LOCK_TIMEOUT_MS.alone)
+
     let wasSent = false
     try {
       const results = await withClient(this.#settings.pool, untilMs, async (client) => {
@@ -212,6 +216,7 @@ function planRetry(
   const mayBeDone = wasSent && !job.handler.isRead
   const failure = classifyDriverError(error)
   const nowMs = performance.now()
+
   switch (failure.kind) {
     case 'broken':
       job.isInDoubt ||= mayBeDone && !failure.isRefusal

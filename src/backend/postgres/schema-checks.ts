@@ -37,6 +37,7 @@ export function buildElsewhereCheck(tables: TableSet): string {
   const movedAway = refuse(
     `The ${subject} was moved out of the schema ${schema}, and an empty one would let its operations take effect again. Nothing was created. Set the schema option to the schema that you gave move-tables, by default billonce.`,
   )
+
   const refusals = dataTables.map(
     (table) => `
         IF EXISTS (SELECT ${buildTableLookup([table])} AND nspname = 'public' AND pg_relation_size(c.oid) > 0) THEN
@@ -47,10 +48,12 @@ export function buildElsewhereCheck(tables: TableSet): string {
           END;
         END IF;`,
   )
+
   const warning = `
         IF EXISTS (SELECT ${buildTableLookup(dataTables)} AND nspname = 'public' AND pg_relation_size(c.oid) > 0) THEN
           RAISE WARNING '${describeOtherTables(tables, 'public')}';
         END IF;`
+
   return `
       IF NOT EXISTS (SELECT ${buildTableLookup(dataTables)} AND nspname = '${schema}') THEN
         IF EXISTS (SELECT ${buildTableLookup(dataTables)} AND obj_description(c.oid, 'pg_class') = '${buildMovedComment(schema)}') THEN

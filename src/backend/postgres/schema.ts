@@ -230,12 +230,14 @@ export async function runMigration(
   migration: Migration,
 ): Promise<void> {
   const warnings = await listCreationWarnings(query, migration)
+
   try {
     await query(`BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${buildMigrationScript(names, migration)} COMMIT;`)
   } catch (error) {
     const { isConnectionOver, cause } = classifyDriverError(error)
     // The connection goes back to the pool, so the failed transaction must end first.
     if (!isConnectionOver) await query('ROLLBACK')
+
     const { code, message } = (error ?? {}) as ResultRow
     if (code === TABLES_ELSEWHERE) throw postgresJournalError(String(message), 'unavailable')
     if (code !== '42501') throw error
@@ -245,6 +247,7 @@ export async function runMigration(
       { fault: 'unavailable', cause },
     )
   }
+
   for (const warning of warnings) warnOnce(pool, warning)
 }
 
@@ -298,6 +301,7 @@ export async function inspectDatabase(
       current_setting('fsync') AS fsync, to_regclass('${names.entries}') IS NOT NULL AND to_regclass('${names.meta}') IS NOT NULL AS "isThere",
       coalesce((SELECT relpersistence::text FROM pg_class WHERE oid = to_regclass('${names.entries}')), 'p') AS persistence`,
   )
+
   if (Number(server?.['version']) < MIN_SERVER_VERSION)
     throw postgresJournalError('The journal needs PostgreSQL 12 or newer.', 'unavailable')
   if (server?.['encoding'] !== 'UTF8') {
@@ -306,6 +310,7 @@ export async function inspectDatabase(
       'unavailable',
     )
   }
+
   // Neon has fsync off, and keeps commits in its own storage (https://neon.tech/docs/reference/compatibility). Its
   // extension defines `neon.timeline_id`.
   if (server?.['fsync'] !== 'on' && !server?.['neon'] && !allowFsyncOff) {
@@ -314,12 +319,14 @@ export async function inspectDatabase(
       'unavailable',
     )
   }
+
   if (String(server?.['isThere']) !== 'true') return undefined
   if (server?.['persistence'] !== 'p')
     throw postgresJournalError(
       `The table ${names.entries} is unlogged or temporary, so a crash would empty it. Use a logged table.`,
       'unavailable',
     )
+
   return readFormat(await query(buildMetaQuery(names)), names)
 }
 

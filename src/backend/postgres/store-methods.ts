@@ -50,14 +50,17 @@ type Methods = Pick<
 export function createStoreMethods(names: TableNames, sql: Statements, access: Executor): Methods {
   const read = (text: string, values: unknown[]): Promise<readonly ResultRow[]> =>
     access.ask((query) => query(text, values))
+
   return {
     async insert(entry: JournalEntry, seen: readonly Seen[]): Promise<InsertResult> {
       const ask = { row: toRow(entry), seen: formatSeen(seen) }
       for (let tries = 1; ; tries += 1) {
         const found = (await access.insert(ask))?.map(decodeRow)
         if (!found) return { inserted: true }
+
         const isRepeat = formatSeen(found) !== ask.seen || found.some((other) => toKeyId(other) === ask.row.key_id)
         if (isRepeat || tries === 4) return { inserted: false, found }
+
         // No stored entry explains the conflict, so the generated `id` was probably taken: its sequence is behind the
         // table. Another process may also just have pruned the conflicting entry, so retry once before repairing the
         // sequence.

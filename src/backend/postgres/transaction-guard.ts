@@ -27,28 +27,33 @@ export function guardTransaction(client: PostgresClient, nested: 'savepoint' | '
   const rewrite = (statement: string): string => {
     const [, keyword, rest = ''] = TRANSACTION_STATEMENT.exec(statement) ?? []
     if (keyword === undefined) return statement
+
     const options = rest.trim()
     if (nested === 'savepoint' && /^(?:begin|start)/i.test(keyword)) {
       depth += 1
       // PostgreSQL rejects an isolation level that the outer transaction does not have.
       return options === '' ? SAVEPOINT : `${SAVEPOINT}; SET TRANSACTION ${options}`
     }
+
     if (depth > 0 && options === '') {
       depth -= 1
       return /^(?:commit|end)/i.test(keyword)
         ? `RELEASE ${SAVEPOINT}`
         : `ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`
     }
+
     throw new Error(
       `${keyword.toUpperCase()} is not allowed here: billonce commits your writes in one transaction with its own. Use SAVEPOINT to roll back a part.`,
     )
   }
+
   const guard = (sql: string): string => {
     if (!TRANSACTION_WORDS.test(sql)) return sql
     const statements = splitStatements(sql)
     const rewritten = statements.map(rewrite)
     return rewritten.some((statement, index) => statement !== statements[index]) ? rewritten.join(';') : sql
   }
+
   // Not async: for a cursor or a stream, `pg` returns that object instead of a promise.
   const query = (first: string | { readonly text?: string }, ...more: unknown[]): unknown => {
     const sql = typeof first === 'string' ? first : (first.text ?? '')
@@ -58,9 +63,11 @@ export function guardTransaction(client: PostgresClient, nested: 'savepoint' | '
     } catch (error) {
       return Promise.reject(error)
     }
+
     const config = text === sql ? first : typeof first === 'string' ? text : { ...first, text, name: undefined }
     return (client.query as (...all: unknown[]) => unknown).call(client, config, ...more)
   }
+
   return new Proxy(client, {
     get(target, name) {
       if (name === 'query') return query

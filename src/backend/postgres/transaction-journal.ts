@@ -59,9 +59,11 @@ async function joinTransaction(query: Query, database: Database): Promise<string
   )
   const mark = String(row?.['mark'])
   clock.adjust(row?.['now_ms'], sentAtMs)
+
   if (String(row?.['there']) !== 'true') await database.openBesideTransaction(query)
   // Opening via the pool is the only way to learn which database the journal is in, and whether it is durable.
   else if (database.bornAtMs === undefined) await raceTimeout(database.open(), POOL_WAIT_MS)
+
   const meta = await query(`SELECT *, ${HAS_MARK} AS marked FROM (${buildMetaQuery(names)}) meta`, [mark])
   if (meta.length === 0) {
     throw postgresJournalError(
@@ -71,6 +73,7 @@ async function joinTransaction(query: Query, database: Database): Promise<string
   }
   // Without BEGIN, the mark has ended with its statement.
   if (String(meta[0]?.['marked']) !== 'true') throw createNoTransactionError()
+
   const bornAtMs = readFormat(meta, names)
   if (bornAtMs !== (database.bornAtMs ?? bornAtMs))
     throw new InvalidInputError(
@@ -90,6 +93,7 @@ function createNoTransactionError(): InvalidInputError {
 function createTransactionExecutor(query: Query, { transactionStatements: sql }: Database, binding: Binding): Executor {
   const selectRows = async (text: string, id: string): Promise<readonly ResultRow[]> =>
     (await selectRowsById(query, text, [id])).get(id) ?? []
+
   const mark = binding.client === 'ours' ? NO_MARK : binding.mark
   const write = async (text: string, keyId: string, values: readonly unknown[]): Promise<boolean> => {
     const [written] = await query(text, [mark, ...values])
@@ -97,6 +101,7 @@ function createTransactionExecutor(query: Query, { transactionStatements: sql }:
     await assertStillOpen(query, mark)
     return false
   }
+
   return {
     async insert({ row, seen }) {
       if (await write(sql.insert, row.key_id, [...toColumnArrays([row]), [seen]])) return null

@@ -34,6 +34,7 @@ const CARD_ERRORS: Readonly<Record<string, string>> = {
  */
 export function checkoutCom(options: ProviderOptions): Dialect {
   assertProviderOptions(options, { needsReturnUrl: true })
+
   const statusPath = '/payments/{id}'
   const dialect = apiDialect({
     name: 'checkout.com',
@@ -55,6 +56,7 @@ export function checkoutCom(options: ProviderOptions): Dialect {
               `an order's ID has over ${MAX_AMEX_REFERENCE_LENGTH} characters, Checkout.com's limit for American Express. Those cards may fail, so give new orders shorter IDs.`,
             )
           assertWholeHundredths(amount, currency, 'Checkout.com')
+
           const url = buildUrl(options.returnUrl, call.operationId, 'returnUrl')
           return buildBody(options, [params, call], {
             defaults: { '3ds': { enabled: true }, success_url: url, failure_url: url },
@@ -70,6 +72,7 @@ export function checkoutCom(options: ProviderOptions): Dialect {
       },
     },
   })
+
   return withWebhook(dialect, {
     event: { when: ['type', 'payment_captured'], idField: 'data.id', orderField: 'data.reference' },
     payment: { statusPath, read, orderField: 'reference', notFoundStatuses: [404] },
@@ -88,6 +91,7 @@ function read({ status: httpStatus, json }: ApiResponse): ApiResult | undefined 
     if (ofCard) return { status: 'rejected', cause: 'card', code: CARD_ERRORS[ofCard] }
     return { status: 'rejected', cause: 'shop', code: codes[0] }
   }
+
   const { id, status, amount, currency, balances } = json
   switch (status) {
     case 'Pending':

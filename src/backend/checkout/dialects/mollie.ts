@@ -55,6 +55,7 @@ export function mollie(options: MollieOptions): Dialect {
   const { cardTokens = false, webhookUrl } = options
   mustBe(typeof cardTokens === 'boolean', 'cardTokens', 'true or false')
   mustBe(webhookUrl === undefined || typeof webhookUrl === 'function', 'webhookUrl', "a function of the order's ID")
+
   const statusPath = '/v2/payments/{id}'
   const dialect = apiDialect({
     // The same in both modes, so that a switch keeps the open payments.
@@ -82,6 +83,7 @@ export function mollie(options: MollieOptions): Dialect {
           const { amount, currency, description, paymentMethod } = params
           const { operationId: id } = call
           mustBe(getDecimals(currency) < 3, 'currency', 'one with two decimals or none, because Mollie has no other')
+
           const body = buildBody(options, [params, call], {
             defaults: {
               description: Array.from(description ?? `Order ${id}`)
@@ -97,6 +99,7 @@ export function mollie(options: MollieOptions): Dialect {
             },
             refused: cardTokens ? [] : CHARGING_FIELDS,
           })
+
           const chargesMandate = !cardTokens && body['sequenceType'] === 'recurring'
           mustBe(
             !chargesMandate,
@@ -110,6 +113,7 @@ export function mollie(options: MollieOptions): Dialect {
       },
     },
   })
+
   return withWebhook(dialect, {
     event: { idField: 'id' },
     payment: {

@@ -19,6 +19,7 @@ import { getDecimals } from './units.ts'
  */
 export function paystack(options: ProviderOptions): Dialect {
   assertProviderOptions(options, { needsReturnUrl: true })
+
   const statusPath = '/transaction/verify/{id}'
   const dialect = apiDialect({
     name: 'paystack',
@@ -32,6 +33,7 @@ export function paystack(options: ProviderOptions): Dialect {
         body(params, call) {
           const { amount, currency, metadata } = params
           mustBe(getDecimals(currency) < 3, 'currency', 'one with two decimals or none, because Paystack has no other')
+
           // Paystack makes the `reference`. Each can be used only once, and it allows few characters.
           const body = buildBody(options, [params, call], {
             defaults: {
@@ -45,6 +47,7 @@ export function paystack(options: ProviderOptions): Dialect {
             },
             refused: ['authorization_code', 'plan'],
           })
+
           const { email } = body
           mustBe(
             typeof email === 'string' && email.includes('@'),
@@ -57,6 +60,7 @@ export function paystack(options: ProviderOptions): Dialect {
       },
     },
   })
+
   return withWebhook(dialect, {
     event: { when: ['event', 'charge.success'], idField: 'data.reference', orderField: 'data.metadata.order_id' },
     payment: { statusPath, read, orderField: 'data.metadata.order_id', notFoundStatuses: [400, 404] },
@@ -71,6 +75,7 @@ function getFactor(currency: string): number {
 /** https://paystack.com/docs/payments/verify-payments/#transaction-statuses */
 function read({ json: { status: hasWorked, code, data } }: ApiResponse): ApiResult | undefined {
   if (hasWorked === false) return { status: 'rejected', cause: 'shop', code }
+
   const { reference: id, authorization_url: url, currency } = data
   switch (data.status ?? (url && 'new')) {
     // The page stays payable after each of these, so no status ends it.

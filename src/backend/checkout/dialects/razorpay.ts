@@ -21,6 +21,7 @@ const CAPTURE_WITHIN_MINUTES = 3 * 24 * 60
  */
 export function razorpay(options: InPageOptions = {}): Dialect {
   assertProviderOptions(options, { needsReturnUrl: false })
+
   const statusPath = '/v1/orders/{id}'
   const dialect = apiDialect({
     name: 'razorpay',
@@ -53,6 +54,7 @@ export function razorpay(options: InPageOptions = {}): Dialect {
       },
     },
   })
+
   return withWebhook(dialect, {
     event: {
       when: ['event', 'order.paid'],

@@ -40,6 +40,7 @@ const PAGE_CODES: Readonly<Record<string, string>> = {
  */
 export function square(options: InPageOptions = {}): Dialect {
   assertProviderOptions(options, { needsReturnUrl: false })
+
   const statusPath = '/v2/payments/{id}'
   const dialect = apiDialect({
     name: 'square',
@@ -66,6 +67,7 @@ export function square(options: InPageOptions = {}): Dialect {
             'a card token. CASH and EXTERNAL move no money',
           )
           assertOrderIdFits(call.operationId, 40, "Square's reference_id")
+
           return buildBody(options, [params, call], {
             defaults: { customer_id: params.customer },
             fixed: {
@@ -80,6 +82,7 @@ export function square(options: InPageOptions = {}): Dialect {
       },
     },
   })
+
   return withWebhook(dialect, {
     event: {
       when: ['data.object.payment.status', 'COMPLETED'],
