@@ -177,6 +177,7 @@ export class OperationQuery extends JournalQuery<OperationState> {
     this.#runningCalls += 1
     this.#callError = undefined
     this.#publish()
+
     let result: SettledState
     try {
       const outcome = await call()
@@ -190,9 +191,11 @@ export class OperationQuery extends JournalQuery<OperationState> {
       this.#canClearCallError = false
       result = { phase: 'error', error: this.#callError, outcome: this.#outcome ?? undefined }
     }
+
     this.#runningCalls -= 1
     this.#finishedCalls += 1
     this.#publish()
+
     // Read the journal again if it may know more than the call returned: after an error, while the operation is
     // unfinished, or after a rejection, when another tab may have started the next revision.
     if (result.phase === 'error' || this.isOpen || result.outcome.status === 'rejected') this.refresh()
@@ -327,8 +330,10 @@ export class OperationCache {
     query.listeners.add(listener)
     this.#mounted.add(query)
     this.#stopListening ??= this.#listen()
+
     // Read the journal only for the first subscriber or after an error. Otherwise the query is already up to date.
     if (isFirst || query.state.phase === 'error') query.refresh()
+
     return () => {
       if (!query.listeners.delete(listener)) return
       if (query.listeners.size === 0) {

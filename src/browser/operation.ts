@@ -145,6 +145,7 @@ async function callClient(
   const given = (params as Readonly<Record<string, unknown>> | undefined) ?? {}
   if (subjectField !== undefined && parseObjectId(given[subjectField]) !== subject)
     throw new InvalidInputError(subjectField, `${subjectField} must equal the subject given to the hook or store.`)
+
   const all = { ...options, operationId }
   switch (write) {
     // These casts are safe: the overloads type the arguments, and the client validates them.

@@ -220,6 +220,7 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
   if (report?.kind === 'paid') return { status: 'paid', code: 'paid', amount: report.amount, currency: report.currency }
   if (call === 'preparing' || call === 'paying') return { status: 'paying', code: call }
   if (report?.kind === 'processing') return { status: 'processing', code: 'processing' }
+
   if (report?.kind === 'action') {
     const { url, data } = report
     const form = data !== undefined && { data }
@@ -228,13 +229,16 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
       : { status: 'incomplete', code: 'incomplete', ...form }
   }
   if (report?.kind === 'denied') return { status: 'checking', code: report.code }
+
   // No try can pay a canceled order, so that status holds even if the journal cannot be read.
   const isCanceled = openTry === 'checking' && report?.kind === 'refused' && report.code === 'canceled'
   if ((openTry && !isCanceled) || call) return { status: 'checking', code: openTry ?? 'confirming' }
+
   if (report?.kind === 'refused') return { status: 'refused', code: report.code }
   if (failure) return { status: 'error', ...failure }
   if (!report) return { status: 'checking', code: 'checking' }
   if (report.kind === 'lost' || report.kind === 'unclear') return { status: 'checking', code: 'unreachable' }
+
   const reason = rejection && !isSuperseded(rejection, report) ? rejection : report
   if (reason.kind === 'refused') return { status: 'refused', code: reason.code }
   if (reason.kind === 'unpaid') return { status: 'unpaid', code: 'unpaid' }

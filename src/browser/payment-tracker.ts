@@ -56,6 +56,7 @@ export class PaymentTracker {
   constructor(options: PaymentOptions, onIdle?: () => void) {
     assertKnownPageOptions(options, ['url', 'order', 'cookies', 'locale', 'messages', 'fetch', 'journal'])
     const { url, journal } = options
+
     // The second pattern finds another scheme than http(s), a user name, a query or a fragment.
     const isUrl =
       typeof url === 'string' &&
@@ -66,12 +67,14 @@ export class PaymentTracker {
       'url',
       "an http(s) URL without password, query or fragment, such as '/billing', and absolute in React Native",
     )
+
     mustBe(
       journal === undefined || typeof journal?.insert === 'function',
       'journal',
       'a journal, such as indexedDbJournal()',
     )
     readName(parseObjectId(options.order), 'order')
+
     this.options = options
     this.#onIdle = onIdle
   }
@@ -226,17 +229,20 @@ export class PaymentTracker {
     const order = parseObjectId(this.options.order)
     assertRequiredGlobals(this.options.fetch)
     const baseUrl = new URL(url, globalThis.document?.baseURI).href.replace(/\/?$/, '/')
+
     // After the page was hidden or another tab tried to pay, the last status may be out of date. Drop it and refetch.
     const invalidate = (): void => {
       this.#update({ report: undefined })
       this.refresh()
     }
+
     // On focus, refetch but keep showing the last status. Clicking the pay button after typing in Stripe's iframe also
     // focuses the window, and the display should not reset then.
     const onFocus = (): void => {
       this.#polls = 0
       if (!this.#isChecking) this.refresh()
     }
+
     const notifyOtherTabs = (): void => {
       // Post only while this session is active, because posting to a closed channel throws.
       if (session === this.#session) otherTabs?.postMessage(null)
@@ -251,16 +257,19 @@ export class PaymentTracker {
     }
     const callbacks = { fetch: this.#fetch, onChange: notifyOtherTabs, onDelay, onPaid }
     const client = new OrderClient({ baseUrl, order, journal, unstored: this.#unstored, ...callbacks })
+
     const otherTabs = openChannel(`billonce:${baseUrl}${order}`)
     otherTabs?.addEventListener('message', invalidate)
     const stopWaking = this.#runtime.onWake(invalidate)
     globalThis.addEventListener?.('focus', onFocus)
+
     const close = (): void => {
       globalThis.removeEventListener?.('focus', onFocus)
       stopWaking()
       otherTabs?.close()
       void client.close()
     }
+
     const session: Session = { baseUrl, client, close }
     this.#session = session
     this.#update({})

@@ -67,6 +67,7 @@ export const usePayment: {
   const options = { ...given, order: given.order ?? '' }
   const key = JSON.stringify([options.url, options.order])
   const latest = useRef(options)
+
   const { subscribe, getState, pay, refresh } = useMemo(() => {
     // Creates the tracker on first use. It is never called during render, so server rendering leaves no tracker behind.
     const getTracker = (): PaymentTracker | undefined => {
@@ -76,6 +77,7 @@ export const usePayment: {
       trackers.set(key, tracker)
       return tracker
     }
+
     return {
       subscribe: (onChange: () => void) => getTracker()?.subscribe(onChange) ?? (() => {}),
       getState: () => trackers.get(key)?.state ?? INITIAL_PAYMENT_STATE,
@@ -85,12 +87,14 @@ export const usePayment: {
     }
   }, [key])
   const state = useSyncExternalStore(subscribe, getState, getServerPaymentState)
+
   useEffect(() => {
     latest.current = options
     // Pass the latest options to the tracker, because the `fetch` option may close over an auth token that has changed.
     const tracker = trackers.get(key)
     if (tracker) tracker.options = { ...tracker.options, ...options }
   })
+
   return { ...withMessage(state, options), pay, refresh }
 }
 
