@@ -124,10 +124,12 @@ class Batcher {
     const { maxBytes, maxItems } = this.#settings
     const { signal } = found
     const cameAt = readClocks()
+
     const waiting = this.#pending.get(found.group)
     const isFull = waiting !== undefined && waiting.bytes + found.bytes > maxBytes
     if (isFull) this.#flush(waiting)
     const batch = waiting && !isFull ? waiting : this.#createBatch(found.group)
+
     const item: Item = {
       ...found,
       ...cameAt,
@@ -140,6 +142,7 @@ class Batcher {
         reject(reason)
       },
     }
+
     const onAbort = (): void => {
       item.fail(signal?.reason)
       batch.items.delete(item)
@@ -151,10 +154,12 @@ class Batcher {
       this.#releaseKeys(batch)
       batch.stop.abort(signal?.reason)
     }
+
     batch.items.add(item)
     batch.bytes += item.bytes
     this.#activeKeys.add(item.key)
     signal?.addEventListener('abort', onAbort)
+
     if (batch.items.size >= maxItems) this.#flush(batch)
     else if (this.#hasAllCallers(batch)) {
       // Wait one microtask, because more items may arrive in this tick.
@@ -234,6 +239,7 @@ class Batcher {
   async #sendBatch(batch: Batch, first: Item): Promise<void> {
     const { rules, path, batchPath, contentType } = this.#settings
     const { url, init, headers } = first
+
     let settle: (item: Item) => void
     try {
       const body = `${rules.before}${[...batch.items].map(({ text }) => text).join(',')}${rules.after}`
@@ -251,6 +257,7 @@ class Batcher {
     } catch (error) {
       settle = (item) => item.fail(error)
     }
+
     this.#releaseKeys(batch)
     for (const item of batch.items) settle(item)
   }
@@ -264,8 +271,10 @@ class Batcher {
     const body = new TextDecoder('utf-8', { fatal: true }).decode(bytes)
     const { status } = response
     const reply: BatchReply = { status, headers: Object.fromEntries(response.headers), body }
+
     // First, because a firewall's empty 202 looks like the success of some providers.
     if (isHostError(reply)) return (item) => item.settle(copyBatchResponse(response, bytes))
+
     if (response.ok) {
       // A key that is listed twice maps to `undefined`, because its result is ambiguous.
       const responsesByKey = new Map<string, ItemReply | undefined>()
@@ -277,6 +286,7 @@ class Batcher {
         else item.fail(new TypeError('The batch response has no result, or several, for this request.'))
       }
     }
+
     // Only a 4xx or 5xx can prove that nothing was applied. A redirect (status 0 in a browser) may come after the
     // server applied the batch.
     const isProof = status >= 400 && isWholeBatchRejected(rules, reply)
@@ -285,6 +295,7 @@ class Batcher {
     if (SENDER_STATUSES.has(status))
       return (item) =>
         item.fail(new TypeError('The batch failed, but the server may have applied some of its requests.'))
+
     const refused = new Set(status >= 400 ? rules.refusedKeys?.(reply, sent) : [])
     return (item) => {
       if (isFresh(item)) item.settle(this.#sendAlone(item, isProof || refused.has(item.key)))
@@ -464,11 +475,13 @@ const DEFAULT_MAX_BYTES = 500_000
 function readBatchSettings(rules: BatchRules, options: BatchOptions): BatchSettings {
   assertKnownOptions(rules, RULE_NAMES, 'rules.')
   assertKnownOptions(options, ['fetch', 'maxBytes', 'maxItems', 'maxWaitMs'], '')
+
   const path = readPath(rules.path, 'rules.path')
   const batchPath = readPath(rules.batchPath, 'rules.batchPath')
   for (const name of ['before', 'after'] as const) mustBe(typeof rules[name] === 'string', `rules.${name}`, 'a string')
   for (const name of ['textOf', 'read', 'refusesWhole'] as const)
     mustBe(typeof rules[name] === 'function', `rules.${name}`, 'a function')
+
   const { keyHeader = 'idempotency-key', contentType = 'application/json' } = rules
   const isToken = typeof keyHeader === 'string' && /^[!#$%&'*+.^_`|~0-9A-Za-z-]+$/.test(keyHeader)
   mustBe(isToken, 'rules.keyHeader', 'a header name')
@@ -478,9 +491,11 @@ function readBatchSettings(rules: BatchRules, options: BatchOptions): BatchSetti
     'a content type',
   )
   mustBe(options.fetch === undefined || typeof options.fetch === 'function', 'fetch', 'a function')
+
   const maxItems = readInteger(rules.maxItems, 'rules.maxItems', 0, 2, 10_000)
   mustBe(maxItems > 0, 'rules.maxItems', 'set')
   const maxBytes = readInteger(rules.maxBytes, 'rules.maxBytes', DEFAULT_MAX_BYTES, 1000, 100_000_000)
+
   return {
     rules,
     path,

@@ -52,6 +52,7 @@ export function buildbase(): Dialect {
     recordedRefusals: { credits: [] },
     keepsRejections: false,
   })
+
   return {
     ...base,
     name: 'buildbase',

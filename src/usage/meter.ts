@@ -79,6 +79,7 @@ export interface Meter {
 export function meter(billing: BillingClient, name: string, options: MeterOptions = {}): Meter {
   const parts = getInternals(billing)
   const { background, calls, journal } = parts
+
   assertKnownOptions(options, ['customer', 'dated', 'flushAt', 'flushEveryMs', 'id', 'metadata'], '')
   const { customer, dated = false, flushAt = 1000 } = options
   mustBe(Number.isSafeInteger(flushAt) && flushAt >= 1, 'flushAt', 'a whole number from 1')
@@ -86,12 +87,14 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
   const id = readName(parseObjectId(options.id) ?? name, 'id')
   mustBe(id.length <= 200, 'id', 'no longer than 200 characters')
   const flushEveryMs = readMs(options.flushEveryMs, 'flushEveryMs', 10_000, 1)
+
   const hasMetadata = options.metadata !== undefined && options.metadata !== null
   // Copied, so that the caller can mutate the object without changing a batch.
   const metadata = hasMetadata ? readJsonObject(options.metadata, 'metadata') : undefined
   const params = { meter: name, customer: parseObjectId(customer), metadata, quantity: 0 }
   // Throw for invalid parameters now instead of on the first `add()`.
   readCall(parts, usageWrite, params, { operationId: 'meter' })
+
   const counter = new Counter(
     journal,
     { id, params, dated, flushAt, flushEveryMs },
@@ -110,6 +113,7 @@ export function meter(billing: BillingClient, name: string, options: MeterOption
       },
     },
   )
+
   return {
     add: async (quantity = 1) => await counter.add(readQuantity(quantity, 'quantity')),
     flush: async () => await counter.flush(),
@@ -265,12 +269,14 @@ class Counter {
   /** @throws {CountFailedError} the counts may be in the journal; after any other error they are not */
   async #writeCounts(callers: readonly Caller[]): Promise<void> {
     await this.#resolveDoubt()
+
     for (;;) {
       if (!this.#stored) {
         if (callers.every(({ isFlush }) => isFlush)) return
         await this.#withTimeout(() => this.#client.admit())
         this.#startTimer()
       }
+
       const next = this.#buildNextVersion(callers)
       this.#inDoubt = next
       try {

@@ -41,6 +41,7 @@ export function standardBatches(options: StandardBatchesOptions = {}): BatchRule
   const { path = 'v1/usage', batchPath = `${path}/batch`, maxItems = 100, maxBytes } = options
   const known = ['batchPath', 'maxBytes', 'maxItems', 'path']
   for (const name of Object.keys(options)) if (!known.includes(name)) throwInvalid(name, 'is not an option')
+
   return {
     path,
     batchPath,

@@ -135,6 +135,7 @@ export function usageDialect(receiver: UsageReceiver): Dialect {
   const { name, path, keyField, keyRetentionMs, acceptanceMs, contentType = 'application/json', batch } = receiver
   const [before, after] = receiver.wrap ?? ['', '']
   const eventIn = (body: string): string => body.slice(before.length, body.length - after.length)
+
   const base = standard({
     ...(keyRetentionMs === 0 ? { withoutKey: ['usage'] } : { keyRetentionMs }),
     acceptanceMs: acceptanceMs === undefined ? {} : { usage: acceptanceMs },
@@ -142,6 +143,7 @@ export function usageDialect(receiver: UsageReceiver): Dialect {
     // Only `isCounted` decides whether an event succeeded.
     doneIfExists: [],
   })
+
   return {
     ...base,
     name,
@@ -211,13 +213,16 @@ function classify(receiver: UsageReceiver, base: Dialect, reply: HttpReply, aske
   const { status, headers } = reply
   const withoutBody = base.classify({ ...reply, body: '' }, asked)
   if (reply.isRedirect || status >= 500 || status === 408 || NOT_ACCEPTED_REASONS[status]) return withoutBody
+
   const result = { ...readContent(reply), key: asked.key, index: 0, count: 1 }
   const { json } = result
   const type = headers['content-type']
   if (type === COUNTED_TYPE || (type !== REJECTED_TYPE && receiver.isCounted(result)))
     return { kind: 'succeeded', receipt: { id: asked.key, reply: json } }
+
   const isNamed = type === REJECTED_TYPE || receiver.isRefused?.(result)
   if (!isNamed && (status < 400 || MISROUTED_STATUSES.includes(status) || !readJsonBody(reply))) return withoutBody
+
   // Many APIs have no `error` object, so fall back to the top-level `code`, `message` and `detail`.
   const { code = json['code'], message = json['message'] ?? json['detail'] } = readError(reply) ?? {}
   const body = JSON.stringify({ error: { code, message } })
@@ -228,6 +233,7 @@ function classify(receiver: UsageReceiver, base: Dialect, reply: HttpReply, aske
   }
   const verdict = base.classify({ ...reply, ...rewritten }, asked)
   if (verdict.kind !== 'refused') return verdict
+
   // The rewritten body lacks a framework's messages about single fields, one of which may report this event.
   if (!isNamed && readFrameworkError(reply)?.about?.endsWith('existing')) return { kind: 'already-exists' }
   // The server may validate an event before it checks the idempotency key, so this rejection does not prove that an
@@ -249,6 +255,7 @@ function createBatchRules(
     const content = readContent(reply)
     return items.map(({ key }, index) => ({ ...content, key, index, count: items.length }))
   }
+
   return {
     path: receiver.path,
     batchPath: batch.path ?? receiver.path,

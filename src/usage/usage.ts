@@ -92,6 +92,7 @@ export function openMeter(options: OpenMeterOptions): BatchDialect {
     'true or false: does your OpenMeter deduplicate events?',
   )
   const { valueField, keyRetentionMs = 'unpublished' } = readUsageOptions(options, 'deduplicates')
+
   // @openmeter/sdk 1.0.0-beta.232, `ingestEvents`; https://openmeter.io/docs/concepts/usage-events
   return usageDialect({
     name: 'openmeter',
@@ -138,6 +139,7 @@ export function lago(options: LagoOptions = {}): BatchDialect {
   const { valueField, keyRetentionMs = FOREVER_MS } = readUsageOptions(options, 'usefulUntil')
   const { usefulUntil } = options
   mustBe(usefulUntil === undefined || typeof usefulUntil === 'function', 'usefulUntil', 'a function')
+
   // lago-javascript-client 1.53.0, `EventInput`, `EventsCreated`, `ApiErrorUnprocessableEntity`
   const dialect = usageDialect({
     name: 'lago',
@@ -161,6 +163,7 @@ export function lago(options: LagoOptions = {}): BatchDialect {
     isRefused: ({ status, json }) => status === 422 && json['code'] === 'validation_errors',
     batch: { maxItems: MAX_ITEMS, path: 'api/v1/events/batch', wrap: EVENTS_WRAPPER },
   })
+
   return {
     ...dialect,
     acceptanceMs(_kind, event) {
