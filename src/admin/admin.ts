@@ -263,6 +263,7 @@ export async function reconcile(
   assertKnownOptions(options, ['onProgress', 'signal'], '')
   const { onProgress, signal } = options
   if (!lookUp && !receiver.hasLookUps) throwNoLookUp()
+
   return await runReconcile(
     { journal, receiver },
     {
@@ -337,9 +338,11 @@ function readEntryEvidence(billing: BillingClient, entry: JournalEntry, given: E
 export function readEvidence(billing: BillingClient, entry: Pick<EntryView, 'kind'>, given: EvidenceInput): Evidence {
   const { journal, receiver } = getInternals(billing)
   assertObject(given, 'evidence')
+
   const nowMs = journal.clock.nowMs()
   const atMs = given.atMs === undefined ? nowMs : Math.min(readAtMs(given.atMs, 'atMs', nowMs), nowMs)
   const from = readEvidenceSource(given)
+
   switch (given.found) {
     case 'applied': {
       const receipt = readEvidenceReceipt(receiver, entry, given.receipt)

@@ -170,10 +170,12 @@ export function listRetryObstacles(
   const isRejected = entry.state === 'rejected'
   const isOwnedByApp =
     isOrderEntry(entry) || isRefundEntry(entry) || isCheckoutTry(entry) || entry.endpoint.startsWith('sdk:')
+
   const mayWork = (one: JournalEntry): boolean =>
     one.contradiction !== null ||
     one.state === 'accepted' ||
     ((one.state === 'sending' || one.state === 'unknown') && isInDoubt(one))
+
   // A decision from before the last attempt does not cover that attempt.
   const isDecided =
     isRejected &&
@@ -184,11 +186,13 @@ export function listRetryObstacles(
   // A reopened entry keeps its key, which protects it while the server remembers keys. A rejected one gets a new key,
   // which is safe only if the rejection covers the attempts of all devices.
   const isUnprotected = isRejected ? !entry.rejection.behindKey || (isKeyOld && !isDecided) : isKeyOld || !entry.keyed
+
   // A payment that the server received and later reported as failed, such as a bank debit, is a decline too.
   const hasFailedLater =
     entry.kind !== 'usage' &&
     (attempts.some(({ result }) => result === 'accepted') ||
       evidence.some(({ source, found }) => source !== 'decision' && found === 'not-applied'))
+
   const applies: readonly (readonly [RetryObstacle, boolean])[] = [
     ['not-retryable', isOwnedByApp || entry.request.body === null || (entry.state === 'canceled' && !isExpired(entry))],
     ['replaced', entry.state === 'succeeded' || isReplaced(entry, revisions)],
@@ -248,15 +252,18 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
   if (entry.state === 'succeeded') return listSecondPayments(entry, revisions)
   if (isRefundEntry(entry)) return listRefundProblems(entry)
+
   const isLatest = !isReplaced(entry, revisions)
   const isUnseen = entry.notes?.unseen === true && isLatest
   if (isOrderEntry(entry)) return listOrderProblems(entry, isUnseen)
+
   if (isDeliverable(entry)) {
     // A usage batch is not late while it is still collecting events. Before its first attempt, `notBeforeMs` is when
     // the collecting ends.
     const sinceMs = Math.max(namedAtMs, entry.attemptsBegun === 0 ? entry.notBeforeMs : 0)
     return [{ reason: 'undelivered', detail: entry.reason, sinceMs }]
   }
+
   if (entry.state === 'accepted') {
     const { progress: detail } = entry
     if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
@@ -266,6 +273,7 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
     // Once a caller has received the link, the customer may simply have abandoned the payment.
     return isUnseen ? [{ reason: 'action-required', detail, sinceMs: namedAtMs }] : []
   }
+
   const sinceMs = entry.settledAtMs
   if (entry.state === 'rejected')
     return isUnseen ? [{ reason: 'rejected', detail: entry.rejection.code ?? entry.rejection.kind, sinceMs }] : []
@@ -328,24 +336,29 @@ function listOrderProblems(entry: JournalEntry, hasUnseenFailure: boolean): Prob
   const { state, session, tries, failures, expiry, subscriptionId, lastTryAtMs } = decodeRevision(entry)
   const phase = 'phase' in state ? state.phase : undefined
   const problems: Problem[] = []
+
   const callbacks = { onPaid: state.kind === 'paid', onFailed: failures.length > 0, onExpired: expiry !== undefined }
   const [callback] = Object.entries(callbacks).find(([, isDue]) => isDue) ?? []
   if (callback) problems.push({ reason: 'callback-due', detail: callback, sinceMs: entry.highestWallMs })
+
   // The customer has a subscription that is not paid, and cannot sign up again while it is active.
   if (subscriptionId !== undefined && phase === 'unpaid')
     problems.push({ reason: 'payment-failed', detail: subscriptionId, sinceMs: entry.namedAtMs })
   // Do not report a failure while a later payment is under way, or the customer may be asked to pay twice.
   if (hasUnseenFailure && (phase === undefined || phase === 'unpaid'))
     problems.push({ reason: 'payment-failed', detail: 'onFailed', sinceMs: lastTryAtMs ?? entry.namedAtMs })
+
   for (const { isSent, beganAtMs, firstBeganAtMs = beganAtMs } of tries) {
     if (!isSent || phase !== 'awaiting-action')
       problems.push({ reason: 'undelivered', detail: 'payment-try', sinceMs: firstBeganAtMs })
   }
+
   // Alert if the Checkout Session's result is still not recorded long after it expired: the customer may have paid.
   if (session && phase === 'awaiting-action') {
     const sinceMs = Math.max(entry.namedAtMs, lastTryAtMs ?? 0) + MAX_SESSION_OPEN_MS
     problems.push({ reason: 'undelivered', detail: 'checkout-session', sinceMs })
   }
+
   if (phase === 'processing')
     problems.push({ reason: 'still-processing', detail: phase, sinceMs: lastTryAtMs ?? entry.namedAtMs })
   return problems

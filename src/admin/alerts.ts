@@ -126,6 +126,7 @@ export const findAlerts: {
     if (alerts.length > 0) found.set(id, alerts)
     else found.delete(id)
   }
+
   const justRejected: JournalEntry[] = []
   const open = { states: OPEN_STATES, skipResting: { fromMs: nowMs, untilMs: nowMs } }
   // Scan open entries before final ones, so that an entry that becomes final during the scan is not missed.
@@ -136,9 +137,11 @@ export const findAlerts: {
       justRejected.push(...entries.filter((entry) => isJustRejected(entry, nowMs)))
     }
   }
+
   // Without `listNewest`, all final entries were read above. With it, `flagged` may have left these out.
   if (store.listNewest)
     for await (const entries of scanUnhandled(store, { endpoint, scope })) await Promise.all(entries.map(check))
+
   if (justRejected.length > 0) await new Promise((resolve) => setTimeout(resolve, SEEN_WITHIN_MS))
   await Promise.all(
     justRejected.map(async (entry) => await check((await store.get(entry.endpoint, entry.key)) ?? entry)),
@@ -263,6 +266,7 @@ function toEntryAlert(
   const { key, endpoint, scope, kind, subject, operationId, revision } = entry
   const isRetryReason = RETRY_REASONS.some((reason) => reason === problem.reason)
   const code = findUnprovenRejectionCode(entry)
+
   return {
     ...problem,
     key,

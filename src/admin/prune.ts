@@ -70,6 +70,7 @@ export const prune: {
   const due = readCutoffs(options, journal.clock.nowMs())
   const { dryRun: isDryRun = false, onProgress } = options
   mustBe(typeof isDryRun === 'boolean', 'dryRun', 'true or false')
+
   const { store } = journal
   let bodies = 0
   let operations = 0
@@ -81,6 +82,7 @@ export const prune: {
         if (journal.closing.aborted) return
         const step = await planPruneStep(journal, entry, due)
         if (!step) return
+
         const write = (): Promise<boolean> => ('lean' in step ? store.replace(step.lean) : store.remove(step.revisions))
         if (!isDryRun && !(await journal.step('record', write))) return
         if ('lean' in step) bodies += 1
@@ -88,6 +90,7 @@ export const prune: {
       }),
     )
     if (journal.closing.aborted) break
+
     done += entries.length
     if (onProgress) callListener(onProgress, done)
   }
@@ -116,6 +119,7 @@ const RENAMED = { finalMs: 'bodiesAfterMs', namesMs: 'entriesAfterMs' } as const
 
 function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
   assertKnownOptions(options, ['dryRun', 'onProgress', ...Object.entries(RENAMED).flat()], '')
+
   const readRenamed = <T>(oldName: keyof typeof RENAMED, read: (value: unknown, name: string) => T): T => {
     const name = RENAMED[oldName]
     if (options[oldName] === undefined) return read(options[name], name)
@@ -124,6 +128,7 @@ function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
     mustBe(isSame, oldName, `left out, because it is the old name of ${name}, which has another value`)
     return value
   }
+
   const readCutoff = (value: unknown, name: string, defaultMs: number): number =>
     nowMs - readMs(value, name, defaultMs, 0, Number.MAX_SAFE_INTEGER)
   const byKind = readRenamed('namesMs', (value, name) =>
@@ -131,6 +136,7 @@ function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
       .map(([kind, ms]) => [kind, readCutoff(ms, `${name}.${kind}`, 0)] as const)
       .sort(([a], [b]) => (a < b ? -1 : 1)),
   )
+
   return {
     bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)),
     // `fromEntries` is safe for any kind name, including `__proto__`.
@@ -149,15 +155,18 @@ async function planPruneStep(journal: Journal, entry: JournalEntry, due: Prunabl
   // from the first attempt, so a repeated call with the same operation ID would look new and be billed again.
   const isOld = (revision: JournalEntry): boolean =>
     revision.window.names !== 'own' && isFinal(revision) && !revision.contradiction && revision.settledAtMs <= namesAtMs
+
   let revisions: readonly JournalEntry[] = []
   const read = (): Promise<readonly JournalEntry[]> => journal.step('read', (store) => readRevisions(store, entry))
   if (isOld(entry)) revisions = await read()
   else if (dependsOnRevisions(entry)) revisions = await read().catch(skipIfUnreadable)
+
   // Do not prune an entry that has an alert: the person who handles it needs the entry, and a retry needs its body.
   // A handler that is due needs its receipt and its request.
   const isNeeded = (revision: JournalEntry): boolean =>
     isUnhandled(revision) || findProblem(revision, revisions, nowMs, 0) !== undefined
   if (isNeeded(entry)) return undefined
+
   if (isOld(entry) && !revisions.some(isNeeded)) {
     // Delete an operation with several revisions only once their keys are too old to be sent. Otherwise a repeated call
     // would start again at revision 1, and could bill again although a later revision has succeeded.
@@ -168,6 +177,7 @@ async function planPruneStep(journal: Journal, entry: JournalEntry, due: Prunabl
     // separately would change its version and make that delete fail.
     if (isRemoved) return entry.revision === revisions[0]?.revision ? { revisions } : undefined
   }
+
   if (!isFinal(entry) || entry.request.body === null || entry.settledAtMs > due.bodiesAtMs) return undefined
   const lean = isChangedByPruning(entry) ? entry : pruneEntry(entry, keepAmounts(entry))
   // The entry has no alert, so its `unseen` flag would only keep it among those that `findAlerts` has to check.

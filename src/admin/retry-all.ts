@@ -104,6 +104,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
   const context = readSource(source)
   const { calls, journal, place, settings } = context
   calls.assertOpen()
+
   const known = [
     'by',
     'deadlineMs',
@@ -126,6 +127,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
   mustBe(keys === undefined || isKeyList, 'keys', 'a list of keys')
   const deadlineMs = readMs(options.deadlineMs, 'deadlineMs', undefined, 1)
   const decision = readDecision(options)
+
   const isSeen = (entry: JournalEntry, revisions: readonly JournalEntry[]): boolean =>
     reason === 'rejected' && isSeenRejection(entry, revisions, journal.clock.nowMs())
   const isWanted = (entry: JournalEntry, revisions: readonly JournalEntry[]): boolean =>
@@ -138,6 +140,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
   let leftOut = 0
   const selected: JournalEntry[] = []
   const skipped: { key: string; obstacle: RetryObstacle }[] = []
+
   const select = async (key: string): Promise<void> => {
     const entry = await journal.step('read', (store) => store.get(place.endpoint, key))
     if (!entry || entry.scope !== (place.scope ?? entry.scope)) return
@@ -145,6 +148,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
       if (entry.notes?.retriedFor === reason) selected.push(entry)
       return
     }
+
     const revisions = await journal.step('read', (store) => readRevisions(store, entry)).catch(skipIfUnreadable)
     if (!includeSeen && isSeen(entry, revisions)) leftOut += 1
     if (!isWanted(entry, revisions)) return
@@ -152,6 +156,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
     if (obstacle) skipped.push({ key, obstacle })
     else selected.push(entry)
   }
+
   const unread = [...new Set(candidates)]
   while (unread.length > 0) await Promise.all(unread.splice(-settings.concurrency).map(select))
   // What an earlier run has left waiting goes last, so that writes that keep failing cannot hold up the others.
@@ -165,6 +170,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
     done += 1
     if (onProgress) callListener(onProgress, { done, found: selected.length })
   }
+
   const pacer = context.resuming.createPacer({
     deadlineMs: deadlineMs ?? settings.policy.deadlineMs,
     endsAtMs: Infinity,
@@ -176,26 +182,31 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
   /** The entries that this run has opened, and whose last attempt was rate-limited. */
   const limited = new Set<JournalEntry>()
   const isOver = (): boolean => signal?.aborted === true || journal.closing.aborted
+
   const send = async (entry: JournalEntry): Promise<void> => {
     const scoped = context.forScope(entry.scope)
     const release = await brake.admit(entry, scoped.receiver)
     const turn = release && (await pacer.waitForTurn(entry, journal))
     if (isOver()) return release?.(undefined)
+
     const rules = limited.delete(entry) ? undefined : { decision, findObstacle }
     const attempts = !release ? 0 : isAskedToWait && pacer.isOutOfPatience ? 1 : settings.policy.maxAttempts
     const result = await retryEntry(scoped, entry, rules, { attempts, deadlineMs, signal })
     const delivered = 'count' in result ? result.delivered : undefined
     release?.(delivered)
+
     if (delivered?.hasSent) isAskedToWait = isDeliverable(delivered.entry) && wasAskedToWait(delivered.entry)
     if (delivered && pacer.record(delivered, turn)) limited.add(delivered.entry)
     else finish(entry.key, result)
   }
+
   let round = dryRun ? [] : selected
   while (round.length > 0 && !isOver()) {
     await forEachConcurrent(round, settings.concurrency, send)
     round = [...limited].filter(({ key }) => pacer.shouldRetry(key))
   }
   for (const { key } of limited) finish(key, { count: 'waiting' })
+
   return {
     total: selected.length,
     keys: selected.map(({ key }) => key),
@@ -250,10 +261,12 @@ async function retryEntry(
     if (opened.kind === 'refused') return { obstacle: opened.obstacle }
     if (opened.kind === 'answer') return { obstacle: 'replaced' }
     if (!isDeliverable(opened.entry)) return { count: opened.entry.state }
+
     const budget = { ...calls.createBudget(deadlineMs, signal), attempts }
     const delivered = attempts > 0 ? await deliveries.getOrStart(opened.entry).join(budget) : undefined
     const { entry } = delivered ?? opened
     if (!isDeliverable(entry)) return { count: entry.state, delivered }
+
     context.background.requestScan()
     return { count: 'waiting', delivered }
   } catch (error) {

@@ -182,6 +182,7 @@ async function retryByRef(
   calls.assertOpen()
   const budget = calls.createBudget(readMs(deadlineMs, 'deadlineMs', undefined, 1), signal)
   const calledAtMs = journal.clock.moment()
+
   const opening = requireEntry(journal, ref).then((entry) => openRetry(context, entry, rules, calledAtMs))
   const opened = await waitForJournal(journal, opening, budget)
   if (opened.kind === 'refused') {
@@ -195,6 +196,7 @@ async function retryByRef(
     )
   }
   if (opened.kind === 'answer') return await readOperationOutcome(context, opened.entry)
+
   const delivered = await deliveries.getOrStart(opened.entry).join(budget)
   if (!keepAlert) await calls.markSeen(delivered.entry)
   const entry = await handlers.runForCall(delivered.entry, budget)
@@ -216,10 +218,12 @@ export async function openRetry<Obstacle>(
 ): Promise<OpenedRetry<Obstacle>> {
   // The shopper may have read that this card was not charged, and paid in another way.
   if (isCheckoutTry(target)) return { kind: 'refused', obstacle: 'not-retryable', entry: target }
+
   const { clock } = journal
   /** Entries of other operations that already use the next revision's key. */
   let others: readonly JournalEntry[] = []
   let isDecisionStored = false
+
   for (;;) {
     const all = await journal.step('read', (store) => store.history(target))
     const seen = all.filter(({ subject }) => subject === target.subject)
@@ -229,6 +233,7 @@ export async function openRetry<Obstacle>(
     const entry = revisions.find(({ key }) => key === target.key)
     const latest = revisions.at(-1)
     if (!entry || !latest) return { kind: 'refused', obstacle: 'not-retryable', entry: target }
+
     const dialect = receiver.findDialect(entry)
     if (!dialect) return { kind: 'refused', obstacle: findObstacle(entry, revisions) ?? 'not-configured', entry }
     // Another client has just reopened the entry or opened its next revision: deliver that one.
@@ -251,6 +256,7 @@ export async function openRetry<Obstacle>(
           ? advance(entry, { kind: 'evidence', evidence, take: 'not-applied' }, nowMs)
           : reopenByDecision(entry, evidence, { window, sendBeforeAtMs, notes }, nowMs)
       if (next === entry) return { kind: 'refused', obstacle: 'may-have-worked', entry }
+
       isDecisionStored = (await journal.tryChange(entry, next)) === next
       if (isDecisionStored) journal.emit(next, { type: 'evidence', source: 'decision', found: 'not-applied' })
       if (isDecisionStored && isDeliverable(next)) return { kind: 'deliver', entry: next, prepared: {} }
@@ -269,6 +275,7 @@ export async function openRetry<Obstacle>(
       trustsRejection: dialect.trustsRejection,
     })
     if (opening.kind !== 'open') return { kind: 'answer', entry: opening.entry }
+
     const draft = { ...copyToRevision(entry, revision, dialect, calledAtMs()), sendBeforeAtMs }
     const next = { ...initEntry(draft, clock.nowMs()), ...(notes && { notes }) }
     const result = await journal.insert(next, seen)
