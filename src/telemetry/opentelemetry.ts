@@ -319,10 +319,12 @@ function createMetricsRecorder(meter: Meter): (event: BillingEvent, deliveryMs: 
     'Contradictory results, which need a manual decision.',
   )
   const faults = counter('storage.faults', 'fault', 'Failed journal operations.')
+
   const skipped = meter.createGauge('billonce.entries.left_alone', {
     unit: '{entry}',
     description: 'Deliverable entries that this client does not send, as last seen.',
   })
+
   const attemptDuration = histogram('attempt.duration', 'How long attempts took.', ATTEMPT_BUCKETS)
   const attemptHeadroom = histogram('attempt.headroom', 'Time until the key expires, at an attempt.', HEADROOM_BUCKETS)
   const operationDuration = histogram('operation.duration', 'How long deliveries took.', OPERATION_BUCKETS)
