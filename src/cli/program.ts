@@ -65,6 +65,7 @@ export async function run(argv: readonly string[]): Promise<ExitCode> {
   const program = createProgram((code) => {
     exitCode = code
   })
+
   try {
     assertOptionsHaveValues(program, argv.slice(2))
     // -v is not registered as a global flag, because then `--operation -v7` would print the version.
@@ -79,11 +80,13 @@ export async function run(argv: readonly string[]): Promise<ExitCode> {
       }
       return EXIT.usage
     }
+
     const failure = toCliFailure(error)
     if (failure) {
       printError(isJson, failure)
       return failure.exitCode
     }
+
     printError(isJson, {
       code: 'ERR_BUG',
       message: `This is a bug in billonce. Please report it. ${error instanceof Error ? error.stack : String(error)}`,

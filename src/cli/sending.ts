@@ -25,6 +25,7 @@ export function selectGroupsToSend<G extends CountedGroup>(
 ): { readonly selected: readonly G[]; readonly skipped: readonly G[] } {
   const { baseUrl, owner } = sending
   const getTarget = (group: Group): string => findBaseUrl(group, sending, config) ?? group.endpoint
+
   const candidates = groups.filter((group) => {
     const matchesUrl = group.endpointNamed || baseUrl === undefined || group.endpoint === baseUrl
     const matchesOwner =
@@ -34,6 +35,7 @@ export function selectGroupsToSend<G extends CountedGroup>(
   const selected = candidates.filter(({ count }) => count > 0)
   const skipped = groups.filter((group) => group.count > 0 && !candidates.includes(group))
   if (selected.length === 0) return { selected, skipped }
+
   const ids = new Set(candidates.filter((group) => group.endpointNamed).map((group) => group.endpoint))
   if (ids.size > 1 && (baseUrl !== undefined || config.options.baseUrl !== undefined)) {
     throw createAmbiguousGroupError(
@@ -41,12 +43,14 @@ export function selectGroupsToSend<G extends CountedGroup>(
       candidates,
     )
   }
+
   if (owner && !owner.hasScope && candidates.length > 1) {
     throw createAmbiguousGroupError(
       `These credentials do not state their scope, and the journal has ${candidates.length} scopes or endpoints. Choose one with --scope and --endpoint, so that the wrong account is not billed:`,
       candidates,
     )
   }
+
   const owners = owner ? candidates.filter(({ scope }) => scope === (owner.scope ?? scope)) : []
   if (new Set(owners.map(getTarget)).size > 1) {
     throw createAmbiguousGroupError(
@@ -54,6 +58,7 @@ export function selectGroupsToSend<G extends CountedGroup>(
       owners,
     )
   }
+
   for (const group of selected) {
     if (group.endpointNamed && findBaseUrl(group, sending, config) === undefined) {
       throw usageError(
@@ -61,6 +66,7 @@ export function selectGroupsToSend<G extends CountedGroup>(
       )
     }
   }
+
   return { selected, skipped }
 }
 
@@ -122,6 +128,7 @@ export async function forEachGroup<G extends CountedGroup, Result extends object
 ): Promise<{ readonly results: (GroupFilter & Result)[]; readonly isInterrupted: boolean }> {
   const total = groups.reduce((sum, { count }) => sum + count, 0)
   const results: (GroupFilter & Result)[] = []
+
   return await runInterruptibly(out, async (signal) => {
     const progress = startProgress(label, out.json)
     let before = 0

@@ -52,10 +52,12 @@ async function acknowledge(
 ): Promise<ExitCode> {
   const { all, by, why, scope, endpoint, olderThan: olderThanMs } = flags
   assertRefOrAll(ref, flags)
+
   const alerts =
     ref === undefined
       ? (await findEntryAlerts(store, { scope, endpoint, olderThanMs })).filter(({ reason }) => reason === all)
       : await findAlertsByRef(store, ref, flags)
+
   const done: EntryAlert[] = []
   for (let start = 0; start < alerts.length; start += BATCH_SIZE) {
     const batch = alerts.slice(start, start + BATCH_SIZE)
@@ -64,6 +66,7 @@ async function acknowledge(
   }
   if (ref !== undefined && done.length === 0)
     throw new CliError(EXIT.refused, 'ERR_NO_ALERT', 'This entry has no alert. billonce alerts lists those that do.')
+
   if (out.json) for (const alert of done) await out.printJson(alert)
   else {
     if (done.length > 0) await out.print(formatAlertTable(done, out, nowMs))

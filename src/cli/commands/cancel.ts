@@ -82,6 +82,7 @@ async function closeOrder(
   const secretKey = process.env['STRIPE_SECRET_KEY']?.trim()
   if (!secretKey)
     throw usageError("--force needs STRIPE_SECRET_KEY: your backend's key for this order's account and mode.")
+
   // Imported lazily, so that the other commands start faster.
   const { stripePayments } = await import('billonce/stripe')
   // This instance has no callbacks, so it leaves them to the backend.
@@ -94,6 +95,7 @@ async function closeOrder(
     returnUrl: 'https://billonce.invalid/',
     onError: (error) => out.warn(escapeControls(getErrorMessage(error))),
   })
+
   let status
   try {
     status = await payments.cancel(entry.operationId, { force: { by, why } })
@@ -102,10 +104,12 @@ async function closeOrder(
   } finally {
     await payments.close()
   }
+
   if (status !== 'canceled') {
     const reason = status === 'paid' ? 'it is paid' : 'a payment is still running'
     throw new CliError(EXIT.refused, 'ERR_NOT_CANCELABLE', `The order was not closed, because ${reason}.`, { status })
   }
+
   if (out.json) await out.printJson({ scope: entry.scope, operationId: entry.operationId, status })
   else await out.print(`The order ${escapeControls(entry.operationId)} is closed. It can no longer be paid.`)
   return EXIT.ok

@@ -182,10 +182,12 @@ async function readRequests(
     ...refs.filter((ref) => ref !== '-').map((ref) => ({ ref })),
     ...(refs.includes('-') ? await readRefLines((ref) => hasEntry(store, ref)) : []),
   ]
+
   if (finding.found !== 'applied') {
     if (named.some(({ receipt }) => receipt)) throw usageError('A receipt needs --applied. Nothing was changed.')
     return named.map((one) => ({ ...one, input: finding }))
   }
+
   const flagReceipt = hasReceiptFlag && named.length === 1 ? await readReceiptFlags(flags) : undefined
   return named.map(({ receipt, ...one }) => {
     const own = hasReceiptFlag && receipt ? undefined : (receipt ?? flagReceipt)

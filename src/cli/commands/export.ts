@@ -138,6 +138,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   const format = out.json ? 'json' : (flags.format ?? (output?.toLowerCase().endsWith('.xlsx') ? 'xlsx' : 'csv'))
   if (toMs < fromMs) throw usageError('--to is before --from, so no entry can match. Swap them.')
   if (format === 'xlsx' && output === undefined) throw usageError('A workbook needs a file: -o entries.xlsx.')
+
   const reading: ScanStats = { unreadable: 0 }
   const sink = output === undefined ? undefined : await createAtomicFile(output)
   const progress = startProgress('exporting', out.json || sink === undefined)
@@ -147,16 +148,19 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   // The kinds to check for pruned entries. A journal cannot list the kinds that pruning has deleted, so check the
   // built-in kinds and those that it still contains.
   const kinds = new Set(flags.kind === undefined ? ['usage', 'charge', 'credits', 'sdk'] : [flags.kind])
+
   async function* batches(): AsyncGenerator<readonly ExportRecord[]> {
     let batch: ExportRecord[] = []
     for await (const entry of filterEntries(store, toEntryFilter(flags), nowMs, reading)) {
       if (!sink && out.isClosed) return
       kinds.add(entry.kind)
       if (!isInDateRange(entry, flags)) continue
+
       const line = toExportRecord(entry)
       hasMangledNumbers ||=
         format === 'csv' && Object.values(line).some((field) => MANGLED_BY_SPREADSHEETS.test(String(field)))
       if (hasLostAmounts(entry)) withoutAmounts += 1
+
       batch.push(line)
       count += 1
       if (batch.length < BATCH_SIZE) continue
@@ -166,6 +170,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
     }
     yield batch
   }
+
   try {
     if (sink && format === 'xlsx') await writeWorkbook(toSheetRows(batches()), (bytes) => sink.write(bytes))
     else {
@@ -180,6 +185,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   } finally {
     progress.stop()
   }
+
   warnAboutUnreadableRows(reading, out)
   if (withoutAmounts > 0)
     out.warn(
@@ -192,6 +198,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
         `The sums may be too low: prune has removed whole ${kind} entries, created up to ${formatIsoTime(removedUntilMs)}.`,
       )
   }
+
   if (hasMangledNumbers)
     out.note(
       'A spreadsheet would drop leading zeros or round long numbers in this CSV. To avoid that, use -o entries.xlsx',
@@ -262,6 +269,7 @@ async function createAtomicFile(path: string): Promise<{
   } catch (error) {
     throw usageError(`${path} cannot be written (${(error as NodeJS.ErrnoException).code}).`)
   }
+
   return {
     async write(data) {
       await file.appendFile(data)

@@ -80,6 +80,7 @@ export async function printEntries(
 ): Promise<boolean> {
   const { order, limit = out.json ? 0 : DEFAULT_LIMIT } = options
   const seen = { count: 0, unreadable: 0 }
+
   const rows: EntryRow[] = []
   const first = await readFirstEntries(store, { ...options, limit }, nowMs, seen)
   for await (const row of sortRows(first?.entries ?? filterEntries(store, options, nowMs, seen), order, limit, seen)) {
@@ -88,6 +89,7 @@ export async function printEntries(
     else rows.push(row)
   }
   if (rows.length > 0) await out.print(formatEntryTable(rows, out, nowMs, options.wide))
+
   warnAboutUnreadableRows(seen, out)
   if (seen.count === 0) out.note('No entry matches.')
   else if (limit > 0 && seen.count > limit) {
@@ -127,10 +129,12 @@ async function readFirstEntries(
   const keep = (entry: JournalEntry): void => {
     if (isMatch(entry)) found.set(JSON.stringify([entry.endpoint, entry.key]), entry)
   }
+
   const present = SHOWN_STATES.filter(
     (state): state is EntryState => state !== 'contradicted' && storedStates.includes(state) && Boolean(counts[state]),
   )
   let total = present.reduce((sum, state) => sum + (counts[state] ?? 0), 0)
+
   const isByState = order === 'problems' || present.length === 0
   if (isByState || options.states) {
     for await (const entry of newest({ contradicted: true })) {
@@ -140,6 +144,7 @@ async function readFirstEntries(
       if (isByState && found.size <= limit) keep(entry)
     }
   }
+
   const ranks = isByState
     ? [...present.filter((state) => !isSettled(state)).map((state) => [state]), present.filter(isSettled)]
     : [query.states]
@@ -150,6 +155,7 @@ async function readFirstEntries(
       if (found.size > limit) break
     }
   }
+
   return { entries: [...found.values()].toReversed(), total: isCountable ? total : undefined }
 }
 
@@ -179,6 +185,7 @@ async function* sortRows(
     const rank = order === 'newest' || isSettled(state) ? SHOWN_STATES.length : SHOWN_STATES.indexOf(state)
     return { rank, namedAtMs: entry.namedAtMs, index: seen.count++ }
   }
+
   if (order === 'oldest') {
     for await (const entry of entries) {
       seen.count += 1
@@ -210,6 +217,7 @@ async function* sortAllRows(
     if (rest.push(toEntryRow(entry)) === ROWS_PER_CHUNK)
       chunks.push(new Uint8Array(deflateRawSync(JSON.stringify(rest.splice(0)), { level: 1 })))
   }
+
   let currentChunk: Uint8Array | undefined
   let rows = rest
   for (const { index } of positions.toSorted(comparePositions)) {

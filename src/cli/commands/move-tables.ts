@@ -116,8 +116,10 @@ async function listTablesToMove(client: PoolClient, { from, to, prefix }: Move, 
 async function moveToSchema(client: PoolClient, { from, to, prefix }: Move, tables: readonly string[]): Promise<void> {
   const ask = async (text: string, ...values: unknown[]): Promise<string[]> =>
     (await client.query<{ name: string }>(text, values)).rows.map(({ name }) => name)
+
   if ((await ask('SELECT nspname AS name FROM pg_catalog.pg_namespace WHERE nspname = $1', to)).length === 0)
     await client.query(`CREATE SCHEMA "${to}"`)
+
   // Every role that could use the tables needs access to their new schema.
   const roles = await ask(
     `SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END AS name
@@ -125,11 +127,13 @@ async function moveToSchema(client: PoolClient, { from, to, prefix }: Move, tabl
     tables.map((table) => `"${from}"."${table}"`),
   )
   await client.query(`GRANT USAGE ON SCHEMA "${to}" TO ${roles.join(', ')}`)
+
   // The library reads this comment, and then refuses to create empty tables in the old schema.
   for (const table of tables) {
     await client.query(`ALTER TABLE "${from}"."${table}" SET SCHEMA "${to}";
       COMMENT ON TABLE "${to}"."${table}" IS 'billonce moved this table here from the schema ${from}.'`)
   }
+
   for (const { table, names, buildSql } of PROCEDURES) {
     if (!tables.includes(prefix + table)) continue
     const procedures = await ask(

@@ -45,10 +45,12 @@ async function prune({ store, config, out, checkGroup }: Session, flags: PruneFl
   const { dryRun, finalDays, usageDays } = flags
   const bodiesAfterMs = finalDays === undefined ? undefined : finalDays * DAY_MS
   const entriesAfterMs = usageDays === undefined ? undefined : { usage: usageDays * DAY_MS }
+
   const filter = resolveGroupFilter(flags, config)
   await checkGroup(filter)
   const all = await countGroups(store, filter, ['succeeded', 'rejected', 'canceled'])
   const groups = all.filter(({ count }) => count > 0)
+
   const { results, isInterrupted } = await forEachGroup(groups, 'pruning', out, (group, signal, report) =>
     withClient(createGroupClient(group, store, config), (client) => {
       const onProgress = (done: number): void => {
@@ -60,6 +62,7 @@ async function prune({ store, config, out, checkGroup }: Session, flags: PruneFl
     }),
   )
   if (isInterrupted) return EXIT.interrupted
+
   const { bodies, operations } = sumCounts(results, ['bodies', 'operations'])
   if (out.json) {
     await out.printJson({ dryRun: flags.dryRun === true, bodies, operations, groups: results })
@@ -69,6 +72,7 @@ async function prune({ store, config, out, checkGroup }: Session, flags: PruneFl
     await out.print('Nothing to prune: no entry is settled.')
     return EXIT.ok
   }
+
   await out.print(
     formatTable<Result>(
       [

@@ -56,6 +56,7 @@ async function reconcile(
       'No look-up is configured. In a config module, export `lookUp` or set a dialect with a look-up (billonce reconcile --help shows both). If you look an entry up yourself, record the result with billonce evidence.',
     )
   }
+
   const filter = resolveGroupFilter(flags, config)
   await checkGroup(filter)
   const groups = await countGroups(store, filter, ['unknown', 'accepted'])
@@ -64,6 +65,7 @@ async function reconcile(
     ? { selected: selectGroupsToLookUp(groups), skipped: [] }
     : selectGroupsToSend(groups, sending, config)
   if (!lookUp && selected.length > 0) noteWithoutCredentials(sending, out)
+
   const troubles: { readonly key: string; readonly why: string }[] = []
   const recordingLookUp = lookUp && recordLookUpErrors(lookUp, troubles)
   const { results, isInterrupted } = await forEachGroup(selected, 'looking up', out, (group, signal, report) =>
@@ -74,8 +76,10 @@ async function reconcile(
       return reconcileClient(client, recordingLookUp, { signal, onProgress: ({ done }) => report(done) })
     }),
   )
+
   const sum = sumCounts(results, RECONCILE_COUNTS)
   const attentionRows = (await listNeedingAttention(store, filter)).map(toEntryRow)
+
   if (out.json) {
     await out.printJson({ ...sum, needAttention: attentionRows.length, isInterrupted, troubles, groups: results })
   } else {
@@ -91,6 +95,7 @@ async function reconcile(
     }
   }
   noteSkippedGroups(skipped, out)
+
   if (isInterrupted) return EXIT.interrupted
   return sum.misses + sum.unsettled + sum.failed + attentionRows.length > 0 ? EXIT.attention : EXIT.ok
 }

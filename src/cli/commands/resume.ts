@@ -202,12 +202,15 @@ async function countStates(
 ): Promise<Record<Exclude<(typeof DELIVERY_COUNTS)[number], 'failed'>, number>> {
   const MAX_WAIT_MS = 5000
   const BATCH_SIZE = 256
+
   const counts = { total: 0, succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0 }
   const untilMs = Math.min(maxUntilMs, performance.now() + MAX_WAIT_MS)
+
   const count = async (key: string): Promise<void> => {
     const entry = await store.get(endpoint, key)
     // Another process has settled and pruned the entry.
     if (!entry) return
+
     const isInFlight = entry.state === 'sending' && entry.reason === 'in-flight' && entry.claim !== null
     // With a shared journal, another worker may have picked up this batch and be about to send it.
     const isAboutToBeSent = entry.kind === 'usage' && entry.state === 'pending' && entry.reason === 'not-yet-tried'
@@ -215,9 +218,11 @@ async function countStates(
       await sleep(100)
       return await count(key)
     }
+
     counts.total += 1
     counts[entry.state === 'pending' || entry.state === 'sending' ? 'waiting' : entry.state] += 1
   }
+
   for (let at = 0; at < keys.length; at += BATCH_SIZE) await Promise.all(keys.slice(at, at + BATCH_SIZE).map(count))
   return counts
 }

@@ -131,6 +131,7 @@ async function retryEntry(
   // Do not ask for a URL, with which the retry would only be refused.
   if (isOrderEntry(entry) && findBaseUrl(entry, sending, config) === undefined)
     throw usageError(`Only your backend charges an order. Next: ${explainOrder(entry).nextStep}`)
+
   const groups = await countGroups(store, { endpoint: flags.endpoint, scope: entry.scope })
   const group = selectGroupsToSend(groups, sending, config).selected.find(({ endpoint }) => endpoint === entry.endpoint)
   if (!group) {
@@ -139,6 +140,7 @@ async function retryEntry(
     )
   }
   noteWithoutCredentials(sending, out)
+
   return await runInterruptibly(out, async (signal) => {
     // If the write is rejected again, the money is still owed, so its alert has to stay.
     const options = { deadlineMs: flags.deadline, signal, keepAlert: true }
@@ -169,12 +171,14 @@ async function retryAlerts(
   const { selected, skipped: elsewhere } = flags.dryRun
     ? { selected: plans.filter(({ count }) => count > 0), skipped: [] }
     : selectGroupsToSend(plans, sending, config)
+
   const total = selected.reduce((sum, { count }) => sum + count, 0)
   const sums = selected.flatMap(
     ({ scope, endpoint, plan }) => plan?.sums.map((sum) => ({ scope, endpoint, ...sum })) ?? [],
   )
   const skipped = plans.flatMap(({ plan }) => plan?.skipped ?? [])
   const leftOut = plans.reduce((sum, { plan }) => sum + (plan?.leftOut ?? 0), 0)
+
   if (!out.json) {
     if (total > 0) await out.print(formatSums(sums, out))
     if (leftOut > 0) await out.print(wrapText(describeLeftOut(leftOut), out.textWidth))
@@ -183,6 +187,7 @@ async function retryAlerts(
   if (flags.includeSeen && total > 0) out.warn(wrapText(SEEN_WARNING, out.json ? Infinity : out.textWidth))
   noteSkippedEntries(skipped, out)
   noteSkippedGroups(elsewhere, out)
+
   const willSend = total > 0 && !flags.dryRun
   if (willSend) noteWithoutCredentials(sending, out)
   if (willSend && !flags.yes && !out.json && !(await confirm(`Send ${pluralize(total, 'write')}?`)))
@@ -209,6 +214,7 @@ async function retryAlerts(
         return summary
       }),
   )
+
   const skippedLater = results.flatMap((result) => result.skipped)
   skipped.push(...skippedLater)
   const counts = { ...sumCounts(results, DELIVERY_COUNTS), total }
@@ -223,6 +229,7 @@ async function retryAlerts(
       groups: results,
     })
   else if (willSend) await out.print(`\n${formatSummaryTable(results, DELIVERY_COUNTS, out)}`)
+
   noteSkippedEntries(skippedLater, out)
   if (flags.dryRun) out.note('This was a dry run. Nothing was changed.')
   if (counts.waiting + counts.failed > 0)
@@ -233,6 +240,7 @@ async function retryAlerts(
   if (failures + skipped.length > 0) out.note('billonce alerts has the next step for the writes that are not billed.')
   if (flags.includeSeen && skipped.length > 0)
     out.note('For those without an alert, run billonce list --state rejected, and then billonce show.')
+
   if (isInterrupted) return EXIT.interrupted
   // Entries that this command never takes, such as declined cards, do not make a run fail that has billed all others.
   const isLeft = ({ obstacle }: RetryAllSummary['skipped'][number]): boolean =>
@@ -250,8 +258,10 @@ async function planRetries(
 ): Promise<(CountedGroup & { readonly plan: RetryAllSummary | undefined })[]> {
   const { endpoint, scope = sending.owner?.scope } = resolveGroupFilter(flags, config)
   await checkGroup({ endpoint, scope })
+
   const getId = (place: GroupFilter): string => JSON.stringify([place.endpoint, place.scope])
   const byGroup = groupBy(await findRetryCandidates(store, { endpoint, scope }, options.reason), getId)
+
   const plans = []
   for (const group of await countGroups(store, { endpoint, scope })) {
     const keys = byGroup.get(getId(group))?.map(({ key }) => key)

@@ -148,6 +148,7 @@ function formatDetails(
   const time = (atMs: number): string => `${formatIsoTime(atMs)}  ${dim(formatRelativeTime(atMs, nowMs))}`
   const state = getShownState(entry)
   const reason = row.reason === null ? '' : `  ${escapeControls(row.reason)}`
+
   const fields: (readonly [string, string] | undefined)[] = [
     ['state', `${paintState(state, state, out)}${reason}`],
     ['key', escapeControls(entry.key)],
@@ -173,6 +174,7 @@ function formatDetails(
     hasActiveLease(entry, nowMs) ? ['being sent', 'a process holds its lease'] : undefined,
     isHandlerDue(entry, revisions) ? ['onSettled', 'due: the handler has not finished for this outcome'] : undefined,
   ]
+
   const width = out.textWidth
   const contradiction = explainContradiction(entry)
   const why = explainReason(entry)
@@ -228,10 +230,12 @@ function formatRefundTable(refunds: readonly JournalEntry[], out: Output): strin
 
 function formatAttempts(entry: JournalEntry, out: Output): string | undefined {
   if (entry.attemptsBegun === 0) return undefined
+
   const omitted = entry.attemptsBegun - entry.attempts.length
   const note = omitted > 0 ? `  (${omitted} earlier ones are not kept)` : ''
   const title = `${out.paint('bold', 'Attempts')}${note}`
   if (entry.attempts.length === 0) return title
+
   const table = formatTable<Attempt>(
     [
       { head: '#', value: (attempt) => String(attempt.number), align: 'right' },

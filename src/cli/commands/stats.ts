@@ -64,6 +64,7 @@ async function stats({ store, out, nowMs }: Session, flags: StatsFlags): Promise
     const id = JSON.stringify([row.endpoint, row.scope, row.kind])
     const count = counts.get(id) ?? createGroupStats(row)
     counts.set(id, count)
+
     total += 1
     count.states[row.state] += 1
     count.attempts += row.attempts
@@ -71,16 +72,19 @@ async function stats({ store, out, nowMs }: Session, flags: StatsFlags): Promise
     if (!isSettled(row.state)) count.oldestOpenAtMs = pickEarlier(count.oldestOpenAtMs, row.namedAtMs)
     if (row.nextAttemptAtMs !== null) count.windowEndsAtMs = pickEarlier(count.windowEndsAtMs, row.windowEndsAtMs)
   }
+
   const groups = [...counts.values()].toSorted((a, b) =>
     JSON.stringify([a.endpoint, a.scope, a.kind]) < JSON.stringify([b.endpoint, b.scope, b.kind]) ? -1 : 1,
   )
   const sum = sumGroups(groups)
   const { states } = sum
   const exitCode = flags.exitCode && attention > 0 ? EXIT.attention : EXIT.ok
+
   if (out.json) {
     await out.printJson({ total, needAttention: attention, unreadable: reading.unreadable, states, groups })
     return exitCode
   }
+
   const { limit = DEFAULT_LIMIT } = flags
   const shown = limit > 0 && groups.length > limit ? groups.toSorted(compareUrgency).slice(0, limit) : groups
   if (total === 0) out.note('No entry matches.')
@@ -89,6 +93,7 @@ async function stats({ store, out, nowMs }: Session, flags: StatsFlags): Promise
     const scopes = pluralize(new Set(groups.map(({ scope }) => scope)).size, 'scope')
     out.note(`\n${formatNumber(limit)} of ${formatNumber(groups.length)} rows, from ${scopes}. All of them: --limit 0`)
   }
+
   warnAboutUnreadableRows(reading, out)
   if (attention > 0) out.note(`\n${formatNeedsAttention(attention)}: billonce list --state unknown,contradicted`)
   return exitCode

@@ -20,6 +20,7 @@ export function addWebhooksCommand(program: Command, setExitCode: SetExitCode): 
       const count = await webhooks(flags, createOutput(flags.json === true), Date.now())
       setExitCode(flags.exitCode && count > 0 ? EXIT.attention : EXIT.ok)
     })
+
   parent
     .command('rerun <source> <id>')
     .description('Process a stored webhook again, even one that has finished')
@@ -28,6 +29,7 @@ export function addWebhooksCommand(program: Command, setExitCode: SetExitCode): 
       const flags = command.optsWithGlobals<GlobalFlags & { account: string }>()
       await rerunWebhook({ source, account: flags.account, id }, flags, createOutput(flags.json === true))
     })
+
   parent
     .command('dismiss <source> <id>')
     .description('Give up on a webhook that can never succeed, and end its alert')
@@ -43,6 +45,7 @@ export function addWebhooksCommand(program: Command, setExitCode: SetExitCode): 
 /** @returns the number of listed events */
 async function webhooks(flags: GlobalFlags, out: Output, nowMs: number): Promise<number> {
   const failing = await withInbox(readAddress(flags), flags, 'read', (inbox) => inbox.listFailing())
+
   if (out.json) for (const event of failing) await out.printJson(event)
   else if (failing.length === 0) out.note('No webhook has failed.')
   else

@@ -73,12 +73,15 @@ export function describeStep(alert: Alert, target: StepTarget): string {
     return `${meaning} Fix the handler and rerun it, or dismiss an event that can never succeed:
   billonce webhooks rerun ${ref}
   billonce webhooks dismiss ${ref} ${SIGNED}`
+
   const forTry = alert.isCheckoutTry && describeTryStep(alert, ref)
   if (forTry) return forTry
+
   const isOrder = alert.kind === 'stripe-payment'
   const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
   const forceCancel = `\n  billonce cancel ${ref} --force ${SIGNED}`
   const closeOrder = `If the order can never end, close it, which needs STRIPE_SECRET_KEY:${forceCancel}`
+
   switch (alert.reason) {
     case 'paid-twice':
     case 'refund-failed':
@@ -164,10 +167,12 @@ function describeRetry(alert: EntryAlert, target: StepTarget): string {
   const has = (...obstacles: RetryObstacle[]): boolean => obstacles.some((one) => alert.retryObstacles?.includes(one))
   const acknowledge = `\n  billonce acknowledge ${ref} ${SIGNED}`
   const neverSent = alert.neverSent ? 'This journal never sent it. ' : ''
+
   if (has('may-have-worked', 'may-predate-journal')) {
     const lookUp = `${ALERT_NEXT_STEPS.unknown} Look it up at the billing API by its key or operation ID, or run billonce reconcile if you have configured a look-up.`
     return `${neverSent}${BEFORE_EVIDENCE[alert.detail] ?? lookUp} Then record the result:${listEvidenceCommands(ref)}`
   }
+
   let meaning = neverSent + ALERT_NEXT_STEPS[alert.reason]
   if (alert.reason === 'unknown') meaning = neverSent.trim() || 'The server accepted no attempt of this journal.'
   if (alert.detail === 'not-applied') meaning = 'Evidence showed that it had no effect, so it is still owed.'
@@ -176,6 +181,7 @@ function describeRetry(alert: EntryAlert, target: StepTarget): string {
     meaning += ' If you queue charges in bulk, pass a sendBeforeMs of 23 hours; the default is one hour.'
   if (has('not-retryable', 'too-late', 'key-conflict', 'replaced'))
     return `${meaning} It cannot be sent again from the journal. Bill it in another way, and record that:${acknowledge}`
+
   const flag = has('may-be-sent-elsewhere') ? ' --not-sent-elsewhere' : ''
   const check = flag && ' Check that no other device or lost journal has sent the same operation ID.'
   const retryOne = `\n  billonce retry ${ref} ${SIGNED}${flag}`
@@ -183,6 +189,7 @@ function describeRetry(alert: EntryAlert, target: StepTarget): string {
     return `${meaning} Ask the customer to pay in another way, and charge the next revision.${check} Or write it off, or try the same payment again:${acknowledge}${retryOne}`
   if (has('acknowledged'))
     return `${meaning} An earlier alert was acknowledged, so it may be billed in another way.${check} Record that, or send it:${acknowledge}${retryOne}`
+
   const retryAllOfThem = `\n  billonce retry --all ${alert.reason}${place} ${SIGNED}${flag}`
   // No server has objected to the body of a write that was never sent. If it is older than the journal, a call with the
   // next revision would also stop again.

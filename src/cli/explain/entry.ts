@@ -142,15 +142,18 @@ const UNKNOWN_REASONS: Readonly<Record<UnknownReason, string>> = {
 export function explainContradiction(entry: JournalEntry): string | undefined {
   const { contradiction } = entry
   if (!contradiction) return undefined
+
   const unexpected = findUnexpectedPayment(entry)
   if (unexpected)
     return `Stripe has a payment, ${escapeControls(unexpected)}, that did not pay this order: the order was paid already, or the money went to another account.`
+
   const recorded =
     entry.state === 'succeeded' || entry.state === 'accepted'
       ? `${entry.state} with receipt ${escapeControls(entry.receipt.id)}`
       : entry.state === 'rejected'
         ? `rejected${entry.rejection.code === undefined ? '' : ` (${escapeControls(entry.rejection.code)})`}`
         : entry.state
+
   const source = contradiction.attempt === null ? 'evidence' : `the response to attempt ${contradiction.attempt}`
   const finding = {
     succeeded: 'said that it took effect',
@@ -177,22 +180,27 @@ function chooseNextStep(entry: JournalEntry, revisions: readonly JournalEntry[],
   const isUnsettled = entry.state === 'unknown' || entry.contradiction !== null
   const alert = findEntryAlert(isUnsettled ? { ...entry, notes: undefined } : entry, revisions, nowMs)
   const step = alert && describeStep(alert, { ref, place: '', nextRevision: String(entry.revision + 1), isBulk: false })
+
   const urgentReasons = ['contradicted', 'paid-twice', 'payment-failed', 'refund-failed', 'still-processing']
   if (step && urgentReasons.includes(alert.reason)) return step
+
   if (isRenewalEntry(entry)) return step ?? 'Nothing.'
   if (isRefundEntry(entry)) return explainRefund(entry).nextStep
   if (isOrderEntry(entry)) return explainOrder(entry).nextStep
+
   // Some providers report a decline with a 2xx status. Repeating the call with the same key would only replay that
   // stored response, so advise a new key.
   const isSavedDecline =
     entry.state === 'rejected' && entry.rejection.kind === 'declined' && entry.rejection.status < 300
   if (isSdkWrite(entry) && (isSavedDecline || readSdkDecline(entry)))
     return 'Nothing. Another try needs a new call with a new key.'
+
   if (step && alert.reason !== 'undelivered') return step
   if (isSdkWrite(entry) && ['pending', 'sending', 'rejected', 'canceled'].includes(entry.state))
     return ONLY_APPLICATION_SENDS
   if (isCheckoutTry(entry) && (entry.state === 'rejected' || entry.state === 'canceled'))
     return 'Nothing. Only the customer can try again, in the checkout.'
+
   switch (entry.state) {
     case 'pending': {
       const send =
@@ -230,16 +238,19 @@ function suggestAfterRejection(
   nowMs: number,
 ): string {
   if (revisions.some(({ revision }) => revision > entry.revision)) return 'Nothing. It has a later revision.'
+
   const obstacles = new Set(listRetryObstacles(entry, revisions, nowMs))
   if (obstacles.has('replaced') || obstacles.has('may-have-worked'))
     return 'See the earlier revisions. One of them has or may have taken effect.'
   if (obstacles.has('not-retryable'))
     return 'It is not billed. For another try, make a new call with the next revision.'
+
   const dealtWith = obstacles.has('acknowledged')
     ? 'Its alert was acknowledged, so someone'
     : 'It has no alert, because its caller saw the rejection and'
   const meaning = `It is not billed. ${dealtWith} may have billed it in another way.`
   if (obstacles.has('too-late')) return `${meaning} The server does not accept an event this old.`
+
   const isShared = obstacles.has('may-be-sent-elsewhere')
   const check = isShared ? ', and no other device or lost journal has sent the same operation ID' : ''
   const retry = `${meaning} If it is still owed${check}, fix the cause and send it again:\n  billonce retry ${ref} ${SIGNED}${isShared ? ' --not-sent-elsewhere' : ''}`

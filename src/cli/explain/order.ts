@@ -54,6 +54,7 @@ export function isLeftPayable(entry: JournalEntry): boolean {
 
 export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanation {
   const { state, session, tries, failures, expiry, subscriptionId } = decodeRevision(entry)
+
   const describe = (source: string, status: string, detail?: string | null): Explanation => {
     const [meaning, nextStep] = BY_INTENT_STATUS.get(status) ?? [
       `its status is ${status}`,
@@ -65,11 +66,13 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
       nextStep: isDone ? 'Nothing.' : nextStep,
     }
   }
+
   if (live) return describe('Stripe says now', live.status, live.detail)
   if ('payment' in state && state.payment) {
     const source = state.kind === 'overruled' ? 'Evidence said' : 'Stripe said'
     return describe(state.payment.id === FREE_PAYMENT_ID ? 'The order costs nothing' : source, 'succeeded')
   }
+
   if (state.kind === 'closed')
     return { meaning: 'The shop has closed the order. It can no longer be paid.', nextStep: 'Nothing.' }
   if (state.kind === 'open' && subscriptionId !== undefined) {
@@ -81,6 +84,7 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
   }
   if (expiry)
     return { meaning: 'Its Checkout Session has expired unpaid.', nextStep: `The next ${BACKEND} calls onExpired.` }
+
   if (state.kind === 'open' && state.phase === 'processing') return describe('Stripe said', 'processing')
   if (state.kind === 'open' && state.phase === 'awaiting-action')
     return describe('Stripe said', session ? 'open' : 'requires_action')
@@ -90,10 +94,12 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
       nextStep: `The ${BACKEND} finishes it and calls onPaid or onFailed. ${CANCEL}`,
     }
   }
+
   if (failures.length > 0)
     return { meaning: 'The payment has failed.', nextStep: `The next ${BACKEND} calls onFailed. ${UNPAID}` }
   if (entry.notes?.unseen)
     return { meaning: 'The payment has failed.', nextStep: `${ALERT_NEXT_STEPS['payment-failed']} ${CANCEL}` }
+
   if (state.kind === 'open') {
     return {
       meaning: 'Stripe has reported no payment so far: a card was declined, or the customer has not finished.',

@@ -34,6 +34,7 @@ export interface CredentialsOwner {
 
 export async function readSendSettings(flags: SendFlags, config: Config): Promise<SendSettings> {
   const baseUrl = flags.baseUrl === undefined ? undefined : parseBaseUrl(flags.baseUrl)
+
   const headers: Record<string, string> = {}
   for (const line of flags.header ?? []) readHeaderLine(line, '--header', headers)
   for (const name of flags.headerEnv ?? []) {
@@ -44,8 +45,10 @@ export async function readSendSettings(flags: SendFlags, config: Config): Promis
       )
     readHeaderLine(stripLineComment(line), `The environment variable ${name}`, headers)
   }
+
   const fromFile = flags.credentialsFile === undefined ? undefined : await readCredentialsFile(flags.credentialsFile)
   Object.assign(headers, fromFile?.headers)
+
   const { endpoint, scope } = fromFile ?? {}
   if (scope !== undefined) {
     const credentials: Credentials = { scope, headers }
@@ -114,6 +117,7 @@ interface CredentialsFile {
 async function readCredentialsFile(path: string): Promise<CredentialsFile> {
   const text = await readTextFile('credentials file', path)
   const headers: Record<string, string> = {}
+
   if (!/^[^!-~]*\{/.test(text)) {
     for (const line of text.split(/\r\n?|\n/).map(stripLineComment)) {
       if (line.trim() !== '') readHeaderLine(line, `A line of ${path}`, headers)
@@ -123,6 +127,7 @@ async function readCredentialsFile(path: string): Promise<CredentialsFile> {
     }
     return { headers }
   }
+
   const formatError = usageError(
     `The credentials file ${path} must contain lines 'name: value', or JSON { "headers": { … }, "scope": "…", "endpoint": "…" } with string values and no other fields.`,
   )
@@ -132,6 +137,7 @@ async function readCredentialsFile(path: string): Promise<CredentialsFile> {
   } catch (error) {
     throw usageError(`The credentials file ${path} is not valid JSON: ${describeJsonError(text, error)}.`)
   }
+
   const { headers: rawHeaders, scope, endpoint, ...others } = value
   const isOptionalString = (field: unknown): field is string | undefined =>
     field === undefined || typeof field === 'string'
@@ -139,12 +145,14 @@ async function readCredentialsFile(path: string): Promise<CredentialsFile> {
     throw formatError
   // Reject unknown fields: ignoring a misspelled `endpoint` could send the credentials to another server.
   if (Object.keys(others).length > 0) throw formatError
+
   for (const [name, field] of Object.entries(rawHeaders)) {
     if (typeof field !== 'string') throw formatError
     checkCharacters(name, NOT_IN_HEADER_NAME, `The credentials file ${path} has a header name`)
     headers[name] = readHeaderValue(field, `The credentials file ${path}`)
   }
   if (Object.keys(headers).length === 0) throw formatError
+
   return { headers, scope, endpoint: endpoint === undefined ? undefined : parseEndpointFlag(endpoint) }
 }
 

@@ -50,9 +50,11 @@ export async function readTextFile(
     throw usageError(`${name} cannot be read (${(error as NodeJS.ErrnoException).code}).`)
   }
   if (!bytes) throw usageError(`${name} is larger than ${maxMiB} MiB. ${ifTooLarge}`)
+
   if (OFFICE_SIGNATURES.includes(Buffer.from(bytes.subarray(0, 4)).toString('hex'))) {
     throw usageError(`${name} looks like a binary file, such as an .xlsx spreadsheet. Save it as ${format}.`)
   }
+
   const read = readText(bytes)
   if ('looksLike' in read) {
     throw usageError(`${name} is not in UTF-8. It looks like ${read.looksLike}. Save it as UTF-8.`)

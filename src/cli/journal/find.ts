@@ -20,8 +20,10 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
     (options.scope === undefined || entry.scope === options.scope) &&
     (options.subject === undefined || isLookAlike(entry.subject, options.subject)) &&
     (options.revision === undefined || entry.revision === options.revision)
+
   const byKey = (await store.getByKey(ref)).filter(matches)
   if (byKey.length > 0) return requireSingleMatch(byKey)
+
   const filter = { endpoint: options.endpoint, scope: options.scope }
   const found: JournalEntry[] = []
   const colon = ref.indexOf(':')
@@ -30,6 +32,7 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
     for await (const entry of scanLookAlikes(store, name)) if (matches(entry)) found.push(entry)
     if (found.length > 0) return requireSingleMatch(keepLatestRevisions(found))
   }
+
   const keyPrefix = ref.replace(/(?:…|\.\.\.)$/, '')
   if (keyPrefix.length >= SHORT_KEY_LENGTH) {
     // A custom journal may ignore `keyPrefix`, so check it again.
@@ -37,11 +40,13 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
       if (entry.key.startsWith(keyPrefix) && matches(entry)) found.push(entry)
     if (found.length > 0) return requireSingleMatch(found)
   }
+
   for (const operationId of listSpellings(ref))
     for await (const entry of scanEntries(store, { ...filter, operationId })) if (matches(entry)) found.push(entry)
   // Refunds share their order's operation ID. Without a kind, prefer the order.
   const others = found.filter((entry) => !isRefundEntry(entry))
   if (found.length > 0) return requireSingleMatch(keepLatestRevisions(others.length > 0 ? others : found))
+
   const limits = (['scope', 'endpoint', 'subject', 'revision'] as const).filter((name) => options[name] !== undefined)
   const hint = limits.length > 0 ? ` Also check the ${limits.join(' and the ')} that you passed.` : ''
   throw new CliError(

@@ -21,6 +21,7 @@ export async function withInbox<T>(
   try {
     const schema = named ?? (await findSchema(pool, [`${prefix}requests`, `${prefix}events`], timeoutMs))
     const inbox = createInbox({ pool, schema, prefix })
+
     // Check first, because the inbox would create missing tables on first use.
     const { rows } = await pool.query<{ hasTable: boolean }>('SELECT to_regclass($1) IS NOT NULL AS "hasTable"', [
       `"${schema}"."${prefix}events"`,
@@ -31,6 +32,7 @@ export async function withInbox<T>(
         'unavailable',
         { isMissing: true },
       )
+
     return await use(inbox)
   } catch (error) {
     if (error instanceof CliError || (error as { code?: unknown }).code === 'ERR_INVALID_INPUT') throw error

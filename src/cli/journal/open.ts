@@ -38,6 +38,7 @@ export async function openJournal(flags: OpenJournalOptions, out: Output): Promi
     // Close the config module's journal here, because the module itself has no chance to do so.
     return { store: configJournal, close: () => configJournal.close() }
   }
+
   const { path, address, isNamed, warning } = readJournalPlace(named)
   if (warning !== undefined) out.warn(warning)
   const sourceHint = named === undefined && isNamed ? ' The location comes from BILLONCE_JOURNAL.' : ''
@@ -45,6 +46,7 @@ export async function openJournal(flags: OpenJournalOptions, out: Output): Promi
     if (isInDatabase) throw usageError(NEEDS_DATABASE)
     return await openSqliteFile(path, isNamed, sourceHint, flags)
   }
+
   try {
     return await openPostgres(address, {
       schema,
@@ -88,6 +90,7 @@ async function openSqliteFile(
   const sourceHint = isNamed
     ? explicitHint
     : ' This is the default path. Choose another with --journal or BILLONCE_JOURNAL.'
+
   try {
     const found = await stat(path)
     if (!found.isFile()) throw journalError(`${path} is not a file.${sourceHint}`)
@@ -99,6 +102,7 @@ async function openSqliteFile(
     }
     throw journalError(`The journal ${path} cannot be read (${code}).${sourceHint}`)
   }
+
   // Pass `path` only if the user gave one. With an explicit path, `sqliteJournal` also opens a file that belongs to
   // another OS user, which must not happen for the default path.
   const store = sqliteJournal({ path: isNamed ? path : undefined, busyTimeoutMs: waitMs, opensBackup })

@@ -61,6 +61,7 @@ export async function openPostgres(
   { schema: named, prefix = 'billonce_', waitMs, access, sourceHint, warn }: PostgresSettings,
 ): Promise<{ readonly store: ReturnType<typeof postgresJournal>; readonly close: () => Promise<void> }> {
   const { pool, label, isSafe, timeoutMs, end } = await openPool(url, waitMs, sourceHint)
+
   const openIn = async (schema: string): Promise<ReturnType<typeof postgresJournal>> => {
     // Allow a server with `fsync` off only for read-only commands, because they have no commits to lose.
     const store = postgresJournal({
@@ -71,6 +72,7 @@ export async function openPostgres(
       timeoutMs,
       allowFsyncOff: access === 'reads',
     })
+
     try {
       // A dummy query, which makes the journal connect and run its startup checks. No entry has an empty key.
       await store.getByKey('')
@@ -79,6 +81,7 @@ export async function openPostgres(
       throw await explainOpenError(error, pool, { schema, prefix, label, isSafe, sourceHint })
     }
   }
+
   const chooseSchema = async (): Promise<string> => {
     try {
       return named ?? (await findSchema(pool, [`${prefix}entries`], timeoutMs, warn))
@@ -89,12 +92,14 @@ export async function openPostgres(
       )
     }
   }
+
   try {
     // Try the usual schema first, because the journal explains a connection problem best.
     const first = openIn(named ?? 'public')
     await first.catch((error: unknown) => {
       if (pool.totalCount === 0 || (error instanceof CliError && error.details['fault'] === 'timeout')) throw error
     })
+
     const schema = await chooseSchema()
     const store = await (schema === (named ?? 'public') ? first : openIn(schema))
     return {
@@ -121,11 +126,13 @@ export async function findSchema(
     const query = { text, values, query_timeout: timeoutMs }
     return (await pool.query<Record<string, unknown>>(query)).rows
   }
+
   const found = await ask(
     "SELECT schemaname, tablename FROM pg_catalog.pg_tables WHERE schemaname IN ('public', 'billonce') AND tablename = ANY($1::text[])",
     [tables],
   )
   if (!found.some(({ schemaname }) => schemaname === 'billonce')) return 'public'
+
   for (const { schemaname, tablename } of found) {
     if (schemaname !== 'public' || (await ask(`SELECT FROM public."${String(tablename)}" LIMIT 1`)).length === 0)
       continue
@@ -174,6 +181,7 @@ function parseDatabaseUrl(url: string, parse: (text: string) => ParsedConnection
   const formatError = usageError(
     `The journal URL is invalid. After the scheme, write user@host:5432/database. In a user or password, write @ as %40, / as %2F, ? as %3F, # as %23 and % as %25.${sourceHint}`,
   )
+
   let parsed: ParsedConnection
   let database: string | undefined
   try {
@@ -189,6 +197,7 @@ function parseDatabaseUrl(url: string, parse: (text: string) => ParsedConnection
     if (syscall === undefined) throw formatError
     throw usageError(`The journal URL refers to a certificate or key file that cannot be read (${code}).${sourceHint}`)
   }
+
   const { host, port, user, password } = parsed
   const secrets = [user, password].filter((secret): secret is string => typeof secret === 'string' && secret !== '')
   const place = host.startsWith('/') ? host : `${host}:${port}`

@@ -12,6 +12,7 @@ export const SHORT_KEY_LENGTH = 8
 export function formatEntryTable(rows: readonly EntryRow[], out: Output, nowMs: number, wide: boolean): string {
   const varies = (value: (row: EntryRow) => string): boolean => new Set(rows.map(value)).size > 1
   const includeIf = <T>(is: boolean, column: T): readonly T[] => (is ? [column] : [])
+
   const columns: readonly Column<EntryRow>[] = [
     { head: 'STATE', value: (row) => row.state, paint: (row, text) => paintState(row.state, text, out) },
     { head: 'REASON', value: (row) => row.reason ?? '', minWidth: 14, hideIfEmpty: true },

@@ -40,6 +40,7 @@ export function createOutput(json: boolean): Output {
     isClosed = true
   })
   stderr.on('error', () => {})
+
   const write = async (text: string): Promise<void> => {
     if (isClosed || text === '') return
     if (stdout.write(text)) return
@@ -48,8 +49,10 @@ export function createOutput(json: boolean): Output {
     // Remove the listener for the event that did not fire, or a long output would leak thousands.
     waiting.abort()
   }
+
   const columns = stdout.columns ?? Number(process.env['COLUMNS'] ?? '')
   const width = Number.isInteger(columns) && columns > 0 ? Math.max(columns, 40) : NO_LIMIT
+
   return {
     json,
     width,

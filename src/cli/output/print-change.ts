@@ -38,6 +38,7 @@ export async function printChangeLine(
 ): Promise<ExitCode> {
   const row = toEntryRow(after)
   const changed = after.key !== before.key || after.version !== before.version
+
   if (out.json) await out.printJson({ ...row, changed, ...(isDryRun && { dryRun: true }) })
   else {
     // An expired entry is `canceled` too, but can be sent again until a caller cancels it.
@@ -51,6 +52,7 @@ export async function printChangeLine(
       `${escapeControls(`${row.kind}:${row.operationId}`)} revision ${row.revision} ${verb} ${paintState(row.state, row.state, out)}${reason}${receipt}.`,
     )
   }
+
   return isOrderEntry(after) ||
     row.state === 'succeeded' ||
     row.state === 'canceled' ||

@@ -18,6 +18,7 @@ export function startProgress(label: string, isQuiet: boolean): Progress {
 function startProgressBar(label: string): Progress {
   const startedAtMs = Date.now()
   let bar: SingleBar | undefined
+
   return {
     update(done, total) {
       if (!bar) {
@@ -37,6 +38,7 @@ function startProgressBar(label: string): Progress {
         })
         bar.start(Math.max(total, done), done)
       }
+
       bar.setTotal(Math.max(total, done))
       bar.update(done)
     },

@@ -75,6 +75,7 @@ function getShownReason(entry: JournalEntry): string | null {
       receipt !== null && 'receipt' in entry && entry.receipt !== null && receipt.id !== entry.receipt.id
     return hasTwoReceipts ? 'two-receipts' : `${word}-after-${entry.state}`
   }
+
   switch (entry.state) {
     case 'pending':
     case 'sending':

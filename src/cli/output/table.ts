@@ -38,6 +38,7 @@ export function formatTable<T>(
       cells,
       natural: cells.reduce((max, cell) => Math.max(max, stringWidth(cell)), column.head.length),
     }))
+
   const getMinTotalWidth = (all: typeof shown): number =>
     all.reduce((sum, { column, natural }) => sum + Math.min(natural, column.minWidth ?? natural) + GAP, -GAP)
   while (getMinTotalWidth(shown) > width) {
@@ -45,6 +46,7 @@ export function formatTable<T>(
     if (drop === 0) break
     shown = shown.filter(({ column }) => column.dropOrder !== drop)
   }
+
   const widths = shown.map(({ natural }) => natural)
   let excess = widths.reduce((sum, columnWidth) => sum + columnWidth + GAP, -GAP) - width
   while (excess > 0) {
@@ -59,6 +61,7 @@ export function formatTable<T>(
     widths[widest] = (widths[widest] ?? 0) - 1
     excess -= 1
   }
+
   const cell = (text: string, index: number): string => {
     const max = widths[index] ?? 0
     return stringWidth(text) > max ? `${truncateToWidth(text, max - 1)}…` : text
@@ -74,6 +77,7 @@ export function formatTable<T>(
       })
       .join(' '.repeat(GAP))
       .trimEnd()
+
   const head = formatLine(
     shown.map(({ column }) => column.head),
     (text) => out.paint('bold', text),

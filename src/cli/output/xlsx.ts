@@ -87,6 +87,7 @@ class Zip {
     const headerFields = [u16(20), u16(8), u16(8), u16(0), u16(0x21)]
     const lengths = [u16(name.length), u16(0)]
     await this.#write(u32(0x04034b50), ...headerFields, u32(0), u32(0), u32(0), ...lengths, Buffer.from(name))
+
     const dataStart = this.#offset
     let crc = 0
     let size = 0
@@ -98,8 +99,10 @@ class Zip {
       await this.#write(deflateRawSync(bytes, { finishFlush: constants.Z_SYNC_FLUSH }))
     }
     await this.#write(deflateRawSync(''))
+
     const sums = [u32(crc), u32(this.#offset - dataStart), u32(size)]
     await this.#write(u32(0x08074b50), ...sums)
+
     const place = [u16(0), u16(0), u16(0), u32(0), u32(start)]
     this.#directory.push(u32(0x02014b50), u16(20), ...headerFields, ...sums, ...lengths, ...place, Buffer.from(name))
   }
