@@ -59,6 +59,7 @@ export function createEntry(params: EntryParams, nowMs: number): JournalEntry {
   const { name, revision = 1, endpoint, path, account, body = null } = params
   const key = deriveKey(name, revision)
   const keyHeader = { name: 'idempotency-key', value: key }
+
   const draft = {
     ...name,
     key,
@@ -88,5 +89,6 @@ export function createEntry(params: EntryParams, nowMs: number): JournalEntry {
     sendBeforeAtMs: null,
     acceptUntilAtMs: null,
   } as const
+
   return { ...initEntry(draft, nowMs), version: 0 }
 }

@@ -50,21 +50,26 @@ export async function findNextOrderId(
   const { used: given } = options
   const isList = Array.isArray(given) && given.every((id) => typeof id === 'string')
   mustBe(isList || given === 'fulfilled', 'used', "an array of order IDs, or 'fulfilled'")
+
   const used = new Set(given === 'fulfilled' ? [] : given.map((id) => id.normalize()))
+
   // Fill gaps instead of continuing after the highest number. After a restore, a gap is an order that may be paid at
   // Stripe, and `checkout` then finds its payment.
   let next: string | undefined
   for (let number = 1, gaps = 0; ; number += 1) {
     const id = `${prefix}:${number}`
     if (used.has(id.normalize())) continue
+
     const revisions = await loadOrder(journal, id)
     if (given === 'fulfilled' && isFulfilledOrClosed(revisions)) {
       number = await findLastUsed(journal, prefix, number)
       continue
     }
+
     // Do not skip a paid order that the shop has not used up. Its `onPaid` may still be due, or its subscription alive.
     if (findPaid(revisions)) return id
     if (isClosed(revisions)) continue
+
     if (next === undefined || revisions.length > 0) next = id
     // Stripe has no record of `cancel`, so after a restore a canceled order looks unused. Look for its successor.
     if (++gaps > MAX_LOST_CANCELS) return next

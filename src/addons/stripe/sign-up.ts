@@ -167,12 +167,14 @@ export class SignUp {
     const open = sessions.find(isOpen)
     // `cancel` looks for no sessions of an order that is already paid or closed.
     if (open && isFinished({ revisions })) return await orders.refresh(open, account).then(() => AGAIN)
+
     const { answer, revisions: current } = await orders.run(id, {
       kind: 'cancel',
       account,
       customer,
       isForSignUp: true,
     })
+
     if (answer?.status === 'processing') return this.#answer(answer, id)
     if (answer?.status !== 'declined') return AGAIN
     return this.#answer(
@@ -189,6 +191,7 @@ export class SignUp {
       for (let gap = 0; gap <= MAX_LOST_CANCELS; gap += 1) numbers.add(number + gap + 1)
     }
     addSuccessors(0)
+
     const known: KnownOrder[] = []
     for (const number of numbers) {
       const id = `${this.#name}:${number}`
@@ -198,6 +201,7 @@ export class SignUp {
       known.push({ id, number, revisions, sessions })
       addSuccessors(number)
     }
+
     return known.sort((a, b) => a.number - b.number)
   }
 

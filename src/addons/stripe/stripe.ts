@@ -143,6 +143,7 @@ function createPayments<Tx>(
   keepAlive: WaitUntil,
 ): StripePayments {
   const { scope, returnUrl } = options
+
   // Next.js runs the routes while it builds, without secrets. So a missing key is reported only when it is needed.
   const isBuilding = globalThis.process?.env['NEXT_PHASE'] === 'phase-production-build'
   const isMissing = isBuilding || ((options.secretKey as string | undefined) ?? '') === ''
@@ -150,17 +151,21 @@ function createPayments<Tx>(
     ? ''
     : readSecret(options.secretKey, 'secretKey', /^(?:[rs]k|rkcs)_\w+$/, "Stripe's secret key, sk_… or rk_…")
   const webhookSecrets = isBuilding ? [] : readSigningSecrets(options.webhookSecret ?? [], 'webhookSecret')
+
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
   const { checkout: hasCheckout = false } = options
   mustBe(typeof hasCheckout === 'boolean', 'checkout', 'true or false')
   // An `order` that is present but `undefined` is more likely a broken import than a worker.
   const isOrderLeftOut = options.order === undefined && (hasCheckout || !('order' in options))
   mustBe(typeof options.order === 'function' || isOrderLeftOut, 'order', 'a function, or left out if no page pays here')
+
   const ormAdapter = readOrmAdapter(options.ormAdapter)
   const canJoin = options.journal?.within !== undefined && options.journal.transaction !== undefined
   mustBe(!ormAdapter || canJoin, 'journal', "a postgresJournal in your ORM's database if you pass ormAdapter")
+
   const allowedOrigins = readAllowedOrigins(options.allowedOrigins)
   const settings = readRenewalSettings(options as RenewalOptions, isBuilding)
+
   const client = createBillingClient({
     baseUrl: options.baseUrl ?? 'https://api.stripe.com',
     endpoint: ORDERS_ENDPOINT,
@@ -173,9 +178,11 @@ function createPayments<Tx>(
   })
   const { journal, receiver, calls } = getInternals(client)
   const { clock } = journal
+
   // Subscribe to the client only once we have a listener, because the journal builds no events without subscribers.
   let isForwarding = !events.isIdle
   if (isForwarding) client.subscribe(events.emit)
+
   const report: ReportError = options.onError ?? logError
   let nextKeyReportAtMs = 0
   // Report a wrong secret key at most once a minute, because every request, webhook and open order fails the same way.
@@ -187,11 +194,13 @@ function createPayments<Tx>(
     report(error, operationId)
   }
   const callbacks = { ...(options as Callbacks), onError }
+
   const stripe = new StripeApi({ receiver, secretKey, returnUrl, events })
   const renewal = settings && { settings, store: new RenewalStore(journal) }
   const base = new PaymentCallbacks(journal, stripe, callbacks)
   const source = renewal ? new RenewalCallbacks(base, renewal.store, stripe, renewal.settings) : base
   const runner = new CallbackRunner(journal, source, onError, events, keepAlive, ormAdapter)
+
   const orders = new Orders({ journal, stripe, callbacks: runner, onError, hasCheckout }, events)
   const refunds = new Refunds(journal, stripe, orders, runner, callbacks)
   const renewals = renewal && new Renewals({ ...renewal, stripe, orders, refunds, callbacks: runner, onError })
@@ -199,19 +208,23 @@ function createPayments<Tx>(
     orders.onSignedUp = (session, account) => renewals.handleSignUp(session, account)
     refunds.onMade = (id, account) => renewals.refreshEarly('refund', id, account)
   }
+
   const background = new Background(
     { journal, stripe, orders, refunds, renewals, callbacks: runner, onError, keepAlive },
     { ...callbacks, hasCheckout, isBuilding },
   )
+
   /** Only `onError` gets Stripe's message, because a caller may pass an error on to a page. */
   const hideStripeMessage = (error: unknown): never => {
     if (!(error instanceof SecretKeyError)) throw error
     onError(error, undefined)
     throw error.withoutStripeMessage()
   }
+
   const assertCheckout = (): void => {
     if (!hasCheckout) throwInvalid('checkout', 'must be true in the options of stripePayments, in every process')
   }
+
   const handle: StripePayments['handle'] = async (request, from) =>
     await handleWithCors(request, allowedOrigins, () =>
       handleRequest(request, {
@@ -241,6 +254,7 @@ function createPayments<Tx>(
       const operationId = readOrderId(orderId)
       const isFree = roundNearWhole(given.amount) === 0
       mustBe(isFree || /^(?:pm|card|src)_\w+$/.test(paymentMethod), 'paymentMethod', 'the ID of a saved card, pm_…')
+
       const card = offSessionCard(paymentMethod)
       const order = tryCheckOrder(given, Date.now())
       if (!('error' in order))
@@ -249,6 +263,7 @@ function createPayments<Tx>(
           order: isFree ? order : withSavedCard(order, paymentMethod),
           card,
         })
+
       // Throw for every mistake except an amount below Stripe's minimum. A small invoice is not a bug, and must not
       // stop a job that has more orders to charge.
       checkOrder(given, Date.now(), { ignoresMinimum: true })
@@ -287,6 +302,7 @@ function createPayments<Tx>(
     refund: (operationId, params) => refunds.refund(operationId, params),
     async nextOrderId(prefix, more) {
       const id = await findNextOrderId(journal, parseObjectId(prefix), more)
+
       offeredIds.delete(id)
       const [oldest = ''] = offeredIds.add(id)
       if (offeredIds.size > MAX_OFFERED_IDS) offeredIds.delete(oldest)

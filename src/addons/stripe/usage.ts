@@ -85,6 +85,7 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
     checkedOn: '2026-12-17',
     acceptanceMs(_kind, event) {
       if (!usefulUntil || !event) return MAX_EVENT_AGE_MS
+
       const { meter, customer } = event.fields as { readonly meter: string; readonly customer: string }
       const until = usefulUntil({ meter, customer, occurredAt: new Date(event.atMs) })
       return Math.min(MAX_EVENT_AGE_MS, readTimeMs(until, 'usefulUntil', event.atMs) - event.atMs)
@@ -95,6 +96,7 @@ export function stripeUsage(options: StripeUsageOptions = {}): Dialect {
       const isShort = typeof meter === 'string' && meter.length <= MAX_NAME_LENGTH
       mustBe(isShort, 'meter', `no longer than ${MAX_NAME_LENGTH} characters for Stripe`)
       mustBe(customer, 'customer', 'a Stripe customer ID, cus_…')
+
       const event = {
         event_name: meter,
         payload: {

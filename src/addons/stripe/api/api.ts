@@ -152,14 +152,17 @@ export class StripeApi {
     const presence = returnUrl === undefined ? { off_session: true } : { use_stripe_sdk: false }
     // Stripe requires a return URL even for cards that do not need one.
     const fields = { [cardParam]: token, return_url: returnUrl ?? this.#connection.returnUrl, ...presence }
+
     const send = async (...keyParts: readonly string[]): Promise<ConfirmResult> => {
       const key = hashToUuid(toCanonicalJson([ref.intentId, token, tryKey, ...keyParts]), CONFIRM_NAMESPACE)
       const request = buildAction(ref, 'confirm', encodeForm(fields), key)
       const response = await this.send(request)
       return parseConfirmResponse(response, () => describeRejection(request, response))
     }
+
     const first = await send()
     if (first.kind !== 'key-conflict') return first
+
     // Another backend has sent this attempt with a different return URL, and Stripe may still be working on it. Send
     // ours under a key that includes our return URL; Stripe runs the two requests one after the other. If Stripe
     // rejects the token as used, the other request has tried the card, and the PaymentIntent's status has the result.
@@ -262,27 +265,33 @@ export class StripeApi {
     const filters = Object.entries(query).flatMap(([name, value]) => (value === undefined ? [] : [[name, value]]))
     const items: JsonValue[] = []
     let cursor = after === undefined ? [] : [['starting_after', after]]
+
     for (let page = 0; page < maxPages; page += 1) {
       const url = `${path}?${new URLSearchParams([...filters, ['limit', '100'], ...cursor])}`
       let response = await this.get(account, url)
       // Give a later page a second chance, because the caller's retry would start again at the first page.
       if (page > 0 && (response.kind === 'lost' || response.status !== 200)) response = await this.get(account, url)
       if (response.kind === 'lost') return { kind: 'unclear' }
+
       const json = parseReceived(response.body)
       const error = getField(json, 'error')
       if (getString(error, 'code') === 'resource_missing' && 'payment_intent' in query)
         throw new SecretKeyError('Stripe does not know the payment. Check the account and mode of the secretKey.')
+
       const [data, hasMore] = [getField(json, 'data'), getField(json, 'has_more')]
       if (response.status !== 200 || !Array.isArray(data) || (this.isLive && typeof hasMore !== 'boolean')) {
         if (page === 0 && response.status === 400) return toRejected({ method: 'GET', path }, response)
         return { kind: page === 0 && (response.status === 200 || response.status === 404) ? 'no-list' : 'unclear' }
       }
+
       items.push(...(data as JsonValue[]))
       if (hasMore !== true) return { kind: 'complete', items }
+
       const next = 'query' in query ? getString(json, 'next_page') : getString(data.at(-1) as JsonValue, 'id')
       if (next === '') return { kind: 'unclear' }
       cursor = [['query' in query ? 'page' : 'starting_after', next]]
     }
+
     return { kind: 'cut-short', items }
   }
 
@@ -300,6 +309,7 @@ export class StripeApi {
   async send(request: StripeRequest, maySend?: () => boolean): Promise<Reply> {
     const { receiver, secretKey, events } = this.#connection
     if (secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
+
     const freshHeaders = { authorization: `Bearer ${secretKey}`, 'stripe-version': API_VERSION }
     const response = await events.time(
       () => receiver.send({ request, freshHeaders, ...(maySend && { maySend: maySend }) }),
@@ -315,9 +325,11 @@ export class StripeApi {
         status: typeof ended === 'object' && ended.kind === 'http' ? ended.status : undefined,
       }),
     )
+
     if (response === 'not-sent') return { kind: 'lost', why: 'network', isUnsent: true }
     // `baseUrl` may be a proxy, whose host has responded instead of Stripe.
     if (response.kind === 'http' && isHostError(response)) return { kind: 'lost', why: 'network' }
+
     if (response.kind === 'http' && response.status === 429) this.#rateLimited.count += 1
     if (response.kind === 'http' && (response.status === 401 || response.status === 403)) {
       const isForbidden = response.status === 403
@@ -327,6 +339,7 @@ export class StripeApi {
       const summary = `${why} Nothing was charged by this request.`
       throw new SecretKeyError(summary, isForbidden, describeRejection(request, response))
     }
+
     return response
   }
 }

@@ -78,9 +78,11 @@ export interface SessionDetails {
 
 export function parseIntent(json: JsonValue | undefined): Intent | undefined {
   if (!isJsonObject(json) || json['object'] !== 'payment_intent') return undefined
+
   const { id, status, amount, currency, customer, metadata, next_action: action, last_payment_error: error } = json
   if (typeof id !== 'string' || typeof status !== 'string') return undefined
   if (typeof amount !== 'number' || typeof currency !== 'string') return undefined
+
   return {
     id,
     status,
@@ -233,23 +235,28 @@ const ELEMENTS_ADVICE =
 /** @param describe builds the `detail` of a rejection */
 export function parseConfirmResponse(response: Reply, describe: () => string): ConfirmResult {
   if (response.kind === 'lost') return toUnclear(response)
+
   const json = parseReceived(response.body)
   const isReplay = isMarkedReplay(response)
   const intent = response.status === 200 ? parseIntent(json) : undefined
   if (intent) return { kind: 'accepted', intent: isReplay ? undefined : intent }
   if (response.status === 500 && isReplay) return { kind: 'failed' }
+
   const error = getField(json, 'error')
   if (!isJsonObject(error) || ![400, 402, 404].includes(response.status)) return toUnclear(response)
   if (error['type'] === 'idempotency_error') return { kind: 'key-conflict' }
+
   const [param, code] = [getString(error, 'param'), getString(error, 'code')]
   // Stripe does not know the PaymentIntent. Return `unclear`: the retrieve that follows throws with the likely cause.
   if (param === 'intent') return toUnclear(response)
   // Stripe rejects `off_session` if the PaymentIntent has `setup_future_usage`. The card was not tried.
   if (code === 'payment_intent_unexpected_state' || param === 'off_session') return { kind: 'not-tried' }
   if (response.status === 402) return { kind: 'declined', code: parseDeclineCode(error) }
+
   const message = getString(error, 'message')
   if (ELEMENTS_MESSAGE.test(message) || param === 'setup_future_usage')
     return { kind: 'rejected', detail: `${describe()} ${ELEMENTS_ADVICE}` }
+
   const newCard = { kind: 'declined', code: NEW_CARD_NEEDED } as const
   if (param === '' ? REMOVED_CARD_MESSAGE.test(message) : CARD_PARAMS.test(param)) return newCard
   if (param !== '' || ACCOUNT_CODES.test(code) || ACCOUNT_MESSAGE.test(message))
@@ -272,6 +279,7 @@ export type ConfirmOutcome =
 export function classifyConfirm(result: ConfirmResult, intent: Intent | undefined): ConfirmOutcome {
   const current = intent && toAnswer(intent)
   if (current?.status === 'paid' || current?.status === 'processing') return { kind: 'answer', answer: current }
+
   switch (result.kind) {
     case 'declined':
       return { kind: 'answer', answer: { status: 'declined', code: result.code } }

@@ -30,22 +30,27 @@ const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
  */
 export function parseSession(json: JsonValue | undefined): Session | undefined {
   if (!isJsonObject(json) || json['object'] !== 'checkout.session') return undefined
+
   const { id, amount_total: amount, created, expires_at: expiresAt, metadata } = json
   if (typeof id !== 'string') return undefined
   if (typeof created !== 'number' || typeof expiresAt !== 'number') return undefined
+
   // A list may include old sessions, whose status is null.
   const status = getString(json, 'status')
   const paymentStatus = getString(json, 'payment_status')
+
   const isSubscription = json['mode'] === 'subscription'
   const subscription = getId(json, 'subscription')
   // Identify a trial by its subscription, so that a second trial is not mistaken for the first.
   const freeId = isSubscription ? subscription : FREE_PAYMENT_ID
   const costsNothing = paymentStatus === 'no_payment_required' || amount === 0
   const isFree = status === 'complete' && costsNothing && freeId !== undefined
+
   const customer = getString(json, 'customer') || undefined
   const shopMetadata = Object.entries(isJsonObject(metadata) ? metadata : {})
     .filter(([name]) => !OWN_METADATA.includes(name))
     .map(([name]) => [name, getString(metadata, name)] as const)
+
   return {
     id,
     status: isFree ? 'succeeded' : status === 'open' ? 'requires_action' : 'processing',

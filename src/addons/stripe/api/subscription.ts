@@ -39,19 +39,23 @@ export async function applySubscription(
     const isAbandoned = session.status === 'expired' && session.isUnpaid && subscriptionId === undefined
     return isAbandoned ? await applyCustomerIntents(stripe, parsed, account) : parsed
   }
+
   const invoice = await stripe.retrieve(account, 'v1/invoices', session.invoiceId, parseInvoice)
   if (typeof invoice === 'string') return 'unclear'
+
   // After a failed first debit, Stripe voids the invoice but leaves the subscription active
   // (https://docs.stripe.com/billing/subscriptions/overview). That is not documented for Checkout, so the invoice may
   // also stay open, as after a failed renewal. Then only its PaymentIntents show the failure.
   if (invoice.status !== 'void' && invoice.status !== 'uncollectible') {
     const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, { invoice: invoice.id }, parseInvoicePayment)
     if (!payments) return 'unclear'
+
     if (invoice.status === 'paid') {
       // An invoice that the customer's balance has paid has no PaymentIntent.
       const intentId = payments.find(({ status }) => status === 'paid')?.intentId ?? subscriptionId
       return { ...parsed, status: 'succeeded', session: { ...session, intentId } }
     }
+
     const intentIds = payments.flatMap(({ intentId }) => intentId ?? [])
     if (intentIds.length === 0) return parsed
     for (const intentId of intentIds) {
@@ -60,6 +64,7 @@ export async function applySubscription(
       if (!isIdle(intent)) return parsed
     }
   }
+
   // Canceling a subscription also stops the collection of its open invoice
   // (https://docs.stripe.com/api/subscriptions/cancel).
   const subscription = await stripe.retrieve(account, SUBSCRIPTIONS_PATH, subscriptionId, parseSubscription)
@@ -78,24 +83,29 @@ async function applyCustomerIntents(
   account: string | undefined,
 ): Promise<Session | 'unclear'> {
   const { id, createdAtMs, session } = parsed
+
   const query = { customer: session.checkout.customer, ...createdBetween(createdAtMs, session.expiresAtMs + MINUTE_MS) }
   const listed = await stripe.list(account, INTENTS_PATH, query)
   // Stripe may reject the filter for a deleted customer, who cannot subscribe any more.
   const intents = listed.kind === 'rejected' ? [] : stripe.parseAll(listed, parseIntent)
   if (!intents) return 'unclear'
+
   const live = listLive(intents).filter((intent) => intent.key === '')
   for (const intent of live.filter(({ status }) => PENDING_INTENT_STATUSES.includes(status))) {
     const filter = { 'payment[type]': 'payment_intent', 'payment[payment_intent]': intent.id }
     const payments = await stripe.listAll(account, INVOICE_PAYMENTS_PATH, filter, (item) => item)
     if (!payments) return 'unclear'
     if (payments.length > 0) continue
+
     const isReplaced = await hasSuccessor(stripe, parsed, account)
     if (isReplaced === 'unclear') return isReplaced
     return isReplaced
       ? { ...parsed, status: 'canceled' }
       : { ...parsed, session: { ...session, intentStatus: intent.status } }
   }
+
   if (live.length === 0) return { ...parsed, status: 'canceled' }
+
   // One of those payments is this session's, if the session has completed since we read it.
   const current = await stripe.retrieve(account, SESSIONS_PATH, id, parseSession)
   if (typeof current === 'string') return 'unclear'
@@ -140,18 +150,22 @@ export async function searchSubscriptionSessions(
     .catch((error: unknown) => {
       if (isRequired || !(error instanceof SecretKeyError && error.isForbidden)) throw error
     })
+
   // An account without search relies on the list of the customer's sessions.
   if (!result || result.kind === 'rejected' || (result.kind === 'no-list' && !stripe.isLive)) return []
   if (result.kind !== 'complete') return undefined
+
   const sessions: Session[] = []
   for (const item of result.items) {
     const subscription = getString(item, 'id')
     const isKnown = known.some(({ session }) => session?.checkout.subscription === subscription)
     if (isKnown || parseMetadata(getField(item, 'metadata')).scope !== name.scope) continue
+
     const listed = await stripe.listAll(account, SESSIONS_PATH, { subscription }, parseSession)
     if (!listed) return undefined
     sessions.push(...listed)
   }
+
   return sessions
 }
 

@@ -52,6 +52,7 @@ export class Background {
     if (this.isStarted) return
     this.isStarted = true
     if (this.#settings.isBuilding) return
+
     const { closing, place } = this.#context.journal
     const replaced = new AbortController()
     if (given?.replace === true) {
@@ -61,6 +62,7 @@ export class Background {
       loops.get(place.scope)?.abort()
       loops.set(place.scope, replaced)
     }
+
     void this.#repeat(AbortSignal.any([closing, replaced.signal]))
   }
 
@@ -77,10 +79,12 @@ export class Background {
       await this.#restore(since, { accounts, hasKnownAccounts: accounts.length === 0, hasRefunds, isBackup: false })
       return undefined
     }
+
     const isSignal = signal instanceof AbortSignal
     mustBe(dueOnly === undefined || typeof dueOnly === 'boolean', 'dueOnly', 'true or false')
     // A scheduler's own argument may have a `signal` of another type.
     mustBe(signal === undefined || isSignal || (dueOnly ?? timeLimitMs) === undefined, 'signal', 'an AbortSignal')
+
     const summary = await this.#run({
       checks: dueOnly === true ? 'due' : 'recent',
       timeLimitMs: readMs(timeLimitMs, 'timeLimitMs', undefined, 0),
@@ -105,18 +109,22 @@ export class Background {
   ): Promise<void> {
     const { hasCheckout, isBuilding } = this.#settings
     if (isBuilding) return
+
     const nowMs = this.#context.journal.clock.nowMs()
     const sinceMs = isDate(since) ? since.getTime() : since === 0 ? 0 : (parseCreatedAt(since, nowMs) ?? NaN)
     // The minute allows for the clock of another machine.
     const rule = 'a time in the past, such as that of the backup: a Date, or a timestamp with a time zone'
     mustBe(sinceMs <= nowMs + MINUTE_MS, 'since', rule)
+
     const hasReversals = await this.#context.callbacks.isInScope('onReversed')
     const gaps = await new Restore(this.#context, { ...scope, sinceMs, hasSessions: hasCheckout, hasReversals }).run()
+
     // An order that the backup has as open may have been paid since, although its PaymentIntent is older than `since`.
     const run = new ResumeRun(this.#context, { checks: 'all', backupAtMs: scope.isBackup ? sinceMs : undefined })
     const { isComplete } = await run.run()
     if (!isComplete || run.hasUnclear) gaps.push('Some open orders or refunds could not be checked at Stripe.')
     if (gaps.length === 0) return await this.#context.renewals?.context.store.noteRestored(sinceMs)
+
     const more = gaps.length > MAX_LISTED_GAPS ? [`${gaps.length - MAX_LISTED_GAPS} more lists are incomplete.`] : []
     const listed = [...gaps.slice(0, MAX_LISTED_GAPS), ...more].join(' ')
     throw new Error(`The restore is incomplete. ${listed} What was restored is kept. Call restore({ since }) again.`)

@@ -50,14 +50,17 @@ export class Pacer {
     const clock = this.#clock
     const running = new Set<Promise<void>>()
     let waitMs = headStartMs
+
     for (const item of items) {
       while (running.size >= this.#concurrency && !this.isStopped) {
         await raceDeadline(clock, Promise.race(running), clock.monotonicMs() + waitMs, this.#signal)
         waitMs = RAMP_UP_MS
         this.#concurrency = Math.min(this.#concurrency + 1, this.#maxConcurrency)
       }
+
       await this.#pauseIfRateLimited(running)
       if (this.isStopped) break
+
       const rateLimits = this.#stripe.rateLimitedCount
       const task: Promise<void> = work(item).finally(() => {
         running.delete(task)
@@ -68,6 +71,7 @@ export class Pacer {
       })
       running.add(task)
     }
+
     await Promise.all(running)
   }
 

@@ -96,11 +96,13 @@ export class Restore {
   async run(): Promise<string[]> {
     const { journal, orders, renewals, onError } = this.#context
     const { accounts, hasKnownAccounts, hasSessions } = this.#settings
+
     const required = new Set([...(hasKnownAccounts ? [undefined] : []), ...accounts])
     const known = hasKnownAccounts ? await scanJournal(journal) : { accounts: [], hasSessions, givenUp: [] }
     const renewed = hasKnownAccounts && renewals ? (await scanJournal(renewals.context.store.tracked)).accounts : []
     const all = new Set([...required, ...known.accounts, ...renewed])
     const inScope = (await renewals?.listInScope()) ?? new Set()
+
     for (const account of all) {
       for (const list of this.#chooseLists(account, hasSessions || known.hasSessions, inScope)) {
         const part = describeList(list, account)
@@ -112,11 +114,13 @@ export class Restore {
             const why = journal.closing.aborted ? 'close() was called' : 'Stripe kept responding with 429'
             return [`It stopped at ${part}, because ${why}.`, ...this.#gaps]
           }
+
           if (unclear > 0) this.#gaps.add(`${part}: Stripe gave no clear response about ${unclear} of its items.`)
         } catch (error) {
           // A seller who has left must not block the restore of the others.
           const isTolerated = list.isOptional || account !== undefined
           if (!(error instanceof SecretKeyError && error.isForbidden && isTolerated)) throw error
+
           onError(new Error(`restore() skipped ${part}. ${error.message}`), undefined)
           if (list.isOptional) continue
           if (required.has(account))
@@ -125,6 +129,7 @@ export class Restore {
         }
       }
     }
+
     // Only a webhook would have told of these payments, and their PaymentIntents are older than the lists.
     const unclear = await this.#replay(
       known.givenUp.map((revision) => {
@@ -139,6 +144,7 @@ export class Restore {
       }),
     )
     if (unclear > 0) this.#gaps.add(`Stripe gave no clear response about ${unclear} orders that were closed by force.`)
+
     return [...this.#gaps]
   }
 
@@ -256,6 +262,7 @@ export class Restore {
     const { journal, stripe } = this.#context
     const { path, isOptional, toItem } = list
     const addGap = (why: string): void => void this.#gaps.add(`${describeList(list, account)}: ${why}.`)
+
     const query = {
       ...createdBetween(this.#settings.sinceMs - (isOptional ? WEBHOOK_DELAY_MS : 0)),
       ...list.query,
@@ -270,9 +277,11 @@ export class Restore {
       if (!(page.kind === 'no-list' && isOptional && !stripe.isLive)) addGap('Stripe gave no complete list')
       return { items: [] }
     }
+
     const parsed = page.items.map(toItem)
     // Test mode skips unreadable objects, because a user's fake may return partial ones.
     if (stripe.isLive && parsed.includes(undefined)) addGap('the list has objects that billonce cannot read')
+
     const last = getString(page.items.at(-1), 'id')
     if (last === after) addGap('Stripe returned the same page twice')
     const next = page.kind === 'cut-short' && last !== after ? last : undefined
@@ -284,6 +293,7 @@ export class Restore {
     const { journal, onError } = this.#context
     const left = new Set(items)
     const errors: unknown[] = []
+
     for (let retries = 0; retries < MAX_RETRIES && left.size > 0 && !this.#pacer.isStopped;) {
       const { size } = left
       errors.length = 0
@@ -297,10 +307,12 @@ export class Restore {
           left.delete(item)
         }
       })
+
       if (left.size < size) continue
       retries += 1
       await journal.clock.sleep(RETRY_DELAY_MS, journal.closing)
     }
+
     // One object that keeps failing must not hide the others, unless they would all fail in the same way.
     const fatal = errors.find((error) => error instanceof JournalUnavailableError)
     if (fatal) throw fatal

@@ -87,12 +87,14 @@ export class ResumeRun {
   async run(): Promise<PaymentsResumeSummary> {
     const { journal, keepAlive } = this.#context
     const { timeLimitMs, signal } = this.#settings
+
     const end = (): void => this.#ending.abort(WAIT_ENDED)
     const ended = new Promise((resolve) => this.#ending.signal.addEventListener('abort', resolve))
     const signals = signal ? [signal, journal.closing] : [journal.closing]
     for (const one of signals) one.addEventListener('abort', end)
     if (timeLimitMs === 0 || signals.some(({ aborted }) => aborted)) end()
     const stopTimer = timeLimitMs === undefined ? undefined : journal.clock.timer(timeLimitMs, end)
+
     const work = this.#work()
     try {
       await Promise.race([work, ended])
@@ -100,8 +102,10 @@ export class ResumeRun {
       stopTimer?.()
       for (const one of signals) one.removeEventListener('abort', end)
     }
+
     // Let the steps that are under way store their results. No new step begins.
     if (this.#ending.signal.aborted && !journal.closing.aborted) keepAlive(work.catch(() => {}))
+
     const count = (...outcomes: Job['outcome'][]): number =>
       this.#jobs.filter(({ outcome }) => outcomes.includes(outcome)).length
     const remaining = count('waiting')
@@ -113,12 +117,15 @@ export class ResumeRun {
     const { journal, stripe, callbacks } = this.#context
     const { signal } = this.#ending
     if (signal.aborted) return
+
     await callbacks.register()
     await this.#list()
+
     const maxOldDeclines = this.#settings.checks === 'all' ? Infinity : MAX_OLD_DECLINE_CHECKS
     const sorted = this.#jobs.toSorted((a, b) => a.rank - b.rank || a.waitingSinceMs - b.waitingSinceMs)
     const postponed = new Set(sorted.filter(({ isOldDecline }) => isOldDecline).slice(maxOldDeclines))
     const queue = sorted.filter((job) => !postponed.has(job))
+
     const pacer = new Pacer(stripe, journal.clock, signal)
     // Give a head start to one check that was cut off. One of many requests would otherwise lose the race against the
     // short ones in every run. If it is cut off again, it keeps its ordinary place.
@@ -128,6 +135,7 @@ export class ResumeRun {
     const headStartMs = alone && Math.min(HEAD_START_MS, (this.#settings.timeLimitMs ?? Infinity) / 2)
     const ordered = new Set(alone ? [alone, ...queue] : queue)
     await pacer.forEach(ordered, (job) => this.#runJob(job, job === alone), headStartMs)
+
     // Repeat the checks that got a 429, for as long as that leaves fewer of them.
     for (let before = Infinity; ;) {
       const rateLimited = queue.filter(({ outcome }) => outcome === 'rate-limited')
@@ -135,6 +143,7 @@ export class ResumeRun {
       before = rateLimited.length
       await pacer.forEach(rateLimited, (job) => this.#runJob(job, false))
     }
+
     // Wait for slow callbacks. A cron job ends when `resume` resolves, and would otherwise interrupt them in every run.
     await Promise.all([callbacks.waitUntilIdle(), ...this.#recordings])
   }
@@ -143,9 +152,11 @@ export class ResumeRun {
     for (const checker of this.#context.checkers) {
       for await (const entry of checker.list()) {
         if (this.#ending.signal.aborted) return
+
         const nowMs = checker.journal.clock.nowMs()
         const waiting = checker.describe(entry, nowMs)
         if (!waiting) continue
+
         const schedule = readSchedule(entry, nowMs)
         const isForOthers = waiting.kind === 'callback' && this.#context.callbacks.lacksDueCallback(entry)
         const priority = isForOthers
@@ -157,6 +168,7 @@ export class ResumeRun {
           this.#jobs.push({ ...priority, checker, isOldDecline, cutOffSinceMs, entry, outcome: 'waiting' })
       }
     }
+
     this.#isListed = !this.#ending.signal.aborted
   }
 
@@ -222,16 +234,19 @@ async function storeResult(job: Job, times: CheckTimes, result: CheckResult): Pr
   job.entry = await job.checker.journal.reread(job.entry)
   const waiting = job.checker.describe(job.entry, nowMs, result.poll)
   if (!waiting) return result.isClear
+
   if (result.isClear && waiting.kind === 'poll') {
     // If the entry was written after Stripe's response, leave it due.
     if (job.entry.version === result.version) await store(job, { checkedAtMs, dueAtMs: waiting.nextAtMs })
     return true
   }
+
   if (result.isClear && waiting.kind === 'callback' && !result.isCallbackDue) {
     // Only another process has this callback. Do not make that process wait.
     await store(job, { checkedAtMs, dueAtMs: nowMs })
     return true
   }
+
   const delayMs = Math.max(MINUTE_MS, getDelayMs(job, nowMs - failingSinceMs, nowMs))
   await store(job, { checkedAtMs, failingSinceMs, dueAtMs: nowMs + delayMs })
   return false

@@ -124,6 +124,7 @@ export class EventSweep implements Checker {
       const ref = parseEventRef(event, undefined)
       if (ref) objects.set(ref.id, { ref, ids: [...(objects.get(ref.id)?.ids ?? []), getString(event, 'id')] })
     }
+
     let stored = 0
     await new Pacer(stripe, this.journal.clock, this.journal.closing).forEach(
       objects.values(),
@@ -138,6 +139,7 @@ export class EventSweep implements Checker {
         }
       },
     )
+
     return stored === objects.size
   }
 }

@@ -91,6 +91,7 @@ export class PaymentCallbacks implements CallbackSource {
     const revision = { ...decodeRevision(entry), lease: null }
     const { state, expiry, subscriptionId } = revision
     const [code, ...failures] = revision.failures
+
     if (state.kind === 'paid') {
       return {
         name: 'onPaid',
@@ -102,6 +103,7 @@ export class PaymentCallbacks implements CallbackSource {
         markDone: (nowMs) => encodeRevision({ ...revision, state: { ...state, kind: 'fulfilled' } }, nowMs),
       }
     }
+
     if (code === undefined) {
       if (!expiry || expiry.heldBy) return undefined
       return {
@@ -111,6 +113,7 @@ export class PaymentCallbacks implements CallbackSource {
         markDone: (nowMs) => encodeRevision({ ...revision, expiry: undefined }, nowMs),
       }
     }
+
     return {
       name: 'onFailed',
       id: `failed ${code}`,
@@ -128,10 +131,12 @@ export class PaymentCallbacks implements CallbackSource {
     const refund = decodeRefund(entry)
     const { state } = refund
     if (entry.state !== 'accepted' || !isCallbackDue(refund) || !('status' in state)) return undefined
+
     const markDone = (nowMs: number): JournalEntry => ({
       ...encodeRefund({ ...refund, reportedStatus: state.status }, nowMs),
       claim: null,
     })
+
     if (state.kind === 'made' && !refund.isOwn) {
       const prepare = async (more?: Partial<Reversal>): Promise<RunCallback> => {
         const reversal = { ...toReversal(entry, state), ...(await this.#describePayment(entry)), ...more }
@@ -139,6 +144,7 @@ export class PaymentCallbacks implements CallbackSource {
       }
       return { name: 'onReversed', id: state.status, isRequired: true, prepare, markDone }
     }
+
     return {
       name: 'onRefundFailed',
       id: state.status,

@@ -166,6 +166,7 @@ export class CallbackRunner {
     const id = `${entry.key} ${due.id}`
     const last = this.#queues.get(queue)
     if (last?.id === id) return last.done
+
     const done: Promise<boolean> = (last?.done ?? Promise.resolve())
       .then(async () => {
         while (this.#running.size >= MAX_CONCURRENT) await Promise.race(this.#running)
@@ -176,6 +177,7 @@ export class CallbackRunner {
       .finally(() => {
         if (this.#queues.get(queue)?.done === done) this.#queues.delete(queue)
       })
+
     this.#queues.set(queue, { id, done })
     this.#keepAlive(done)
     return done
@@ -193,6 +195,7 @@ export class CallbackRunner {
         return { kind: 'failed', error }
       }
     }
+
     const result = await retryUntilDone(attempt, {
       retries: CONFLICT_DELAYS_MS.length,
       wait: ({ error }, attempts) =>
@@ -200,6 +203,7 @@ export class CallbackRunner {
       shouldRetry: ({ error }) => isTransactionConflict(error),
     })
     if (result.kind === 'done') return result.isComplete
+
     this.#onError(result.error, entry.operationId)
     return false
   }
@@ -211,6 +215,7 @@ export class CallbackRunner {
       // Leave the call due if another process has this callback.
       if (!due.isOwn && (due.isRequired || (await this.#registry.has(due.name)))) return true
       if (!journal.store.transaction && (await journal.isHeldByOther(entry))) return false
+
       const { version } = entry
       if (due.isOwn) {
         const run = await due.prepare()
@@ -225,8 +230,10 @@ export class CallbackRunner {
         const notes = { ...done.notes, unseen: true } as const
         entry = await journal.tryChange(entry, due.name === 'onFailed' ? { ...done, notes } : done)
       }
+
       if (entry.version === version) return false
     }
+
     return true
   }
 
@@ -237,6 +244,7 @@ export class CallbackRunner {
   async #runInTransaction(entry: JournalEntry, due: DueCallback, run: RunCallback): Promise<JournalEntry> {
     const done = due.markDone(this.#journal.clock.nowMs())
     const { store } = this.#journal
+
     const hasRun = this.#ormAdapter
       ? await runOrmTransaction(this.#ormAdapter, async (db, client) => {
           const within = await store.within?.(client)
@@ -250,6 +258,7 @@ export class CallbackRunner {
           return true
         })
     if (!hasRun) return await this.#journal.reread(entry)
+
     this.#journal.emitChange(entry, done)
     return done
   }
@@ -264,6 +273,7 @@ export class CallbackRunner {
     const leased = hasLease ? entry : { ...entry, version: entry.version + 1, claim: lease }
     const stored = await journal.tryChange(entry, leased)
     if (stored !== leased) return stored
+
     const release = (now: JournalEntry): JournalEntry =>
       now.claim?.owner === lease.owner ? { ...now, version: now.version + 1, claim: null } : now
     try {
@@ -272,6 +282,7 @@ export class CallbackRunner {
       await journal.change(leased, release)
       throw explainMissingDb(error)
     }
+
     // Mark the call as done only if it is still due. The entry may have changed, for example because another card has
     // paid.
     return await journal.change(leased, (now, nowMs) => {
@@ -290,6 +301,7 @@ export class CallbackRunner {
     const { key, scope } = entry
     const hooks = globalThis.process?.getBuiltinModule?.('node:async_hooks')
     asyncContext ??= hooks && new hooks.AsyncLocalStorage()
+
     const call = async (): Promise<true> => {
       const ending = new AbortController()
       const running = { name, scope, queue: getQueue(entry), ended: ending.signal }
@@ -300,6 +312,7 @@ export class CallbackRunner {
         ending.abort(WAIT_ENDED)
       }
     }
+
     // The names in the event's type are frozen, so the callbacks of renewals emit none.
     const eventName = CALLBACK_NAMES.find((one) => one === name)
     if (!eventName) return await call()

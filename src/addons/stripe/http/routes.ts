@@ -64,15 +64,18 @@ export async function handleRequest(request: Request, context: RouteContext): Pr
 async function handleCharge(request: Request, context: RouteContext): Promise<Response> {
   const { id, tryKey, body } = await readTryRequest(request, () => readUtf8(request, WHERE_TO_MOUNT))
   const given = requireOrder(await context.order(id))
+
   const token = getString(body, 'paymentMethod')
   if (body['amount'] !== 0 && !/^\w{1,255}$/.test(token))
     throw new HttpError(400, 'no-card', 'paymentMethod must be the ID of a confirmation token or of a saved card.')
   const card = { token, tryKey, returnUrl: given.returnUrl ?? context.returnUrl }
+
   const order = tryCheckOrder(given, Date.now())
   if ('error' in order) {
     context.onError(new Error(`order() returned an invalid order, and nothing was charged: ${order.error}`))
     return toResponse(id, await context.orders.ask(id, { kind: 'reject', code: 'not-possible', card }))
   }
+
   const { amount, currency } = order.terms
   const isShownPrice = body['amount'] === amount && getString(body, 'currency').toLowerCase() === currency
   const action = isShownPrice ? ({ kind: 'pay' } as const) : ({ kind: 'reject', code: 'price-changed' } as const)
@@ -91,6 +94,7 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
     const message = "The webhookSecret is missing. Pass this endpoint's signing secret to stripePayments."
     throw new HttpError(500, 'no-webhook-secret', message)
   }
+
   const body = await readUtf8(request, WHERE_TO_MOUNT)
   const fault = await checkStripeSignature(body, request.headers.get('stripe-signature'), webhookSecrets, Date.now())
   if (fault) {
@@ -101,21 +105,25 @@ async function handleWebhook(request: Request, context: RouteContext): Promise<R
       fault.why ?? `This was not signed with the webhookSecret.\n${hint}`,
     )
   }
+
   const event = parseReceived(body)
   // A thin event has its connected account in `context`, last in a path of accounts (https://docs.stripe.com/context).
   const account = getString(event, 'account') || getString(event, 'context').split('/').at(-1) || undefined
   const object = await loadEventObject(event, account, context.stripe)
   // An event only says which object to retrieve, because events arrive late, twice and out of order.
   const [intent, reversal] = [parseIntent(object) ?? parseSession(object), parseReversal(object)]
+
   const renewed = (await context.renewals?.handleEvent(event, account)) ?? 'done'
   let result: WebhookResult = reversal ? await refunds.refresh(reversal, account) : 'done'
   if (result !== 'unclear' && renewed !== 'done') result = renewed
   const order = intent && (await orders.refresh(intent, account))
   if (order?.answer?.status === 'checking') result = 'unclear'
   else if (order?.isCallbackDue) result = 'callback-due'
+
   // If a callback has failed and `start()` is not running to retry it, respond with 503, so that Stripe resends the
   // event.
   if (result === 'done' || (result === 'callback-due' && context.isStarted)) return ok({ received: true })
+
   const cause = result === 'unclear' ? 'Stripe gave no clear response about' : 'A callback has failed for'
   const message = `${cause} this ${reversal?.kind ?? (intent ? 'payment' : 'event')}. Send the event again.`
   throw new HttpError(503, 'checking', message)
@@ -137,20 +145,25 @@ async function loadEventObject(
   // Old API versions leave `payment_intent` out of refunds and disputes, and we find the order by it.
   const isWholeReversal = parseReversal(snapshot) && getField(snapshot, 'payment_intent') !== undefined
   if (isWholeReversal || parseIntent(snapshot) || parseSession(snapshot)) return snapshot
+
   const type = getString(event, 'type').replace(/^v1\./, '')
   const [, collection] = EVENT_PATHS.find(([prefix]) => type.startsWith(prefix)) ?? []
   if (collection === undefined || isForeign(snapshot)) return undefined
+
   // Build the path from the ID. The secret key is never sent to a URL that an event names.
   const id = getString(getField(event, 'related_object'), 'id') || getString(snapshot, 'id')
   if (!/^\w+$/.test(id)) throw new HttpError(400, 'unreadable-event', 'The event does not have the ID of its object.')
+
   const path = `${collection}/${id}`
   const reply = await stripe.get(account, path)
   const object = reply.kind === 'http' && reply.status === 200 ? parseReceived(reply.body) : undefined
   if ((parseIntent(object) ?? parseSession(object) ?? parseReversal(object))?.id === id) return object
+
   const status = reply.kind === 'http' ? reply.status : undefined
   // A live Connect endpoint also gets test events, whose objects a live key cannot see
   // (https://docs.stripe.com/connect/webhooks).
   if (status === 404 && stripe.isLive && getField(event, 'livemode') === false) return undefined
+
   const why =
     status === 200
       ? `The response to GET /${path} is not that object.`

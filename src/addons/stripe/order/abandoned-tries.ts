@@ -113,13 +113,16 @@ function confirmSavedCard(
 ): Step | undefined {
   const { confirmed } = situation.stripe
   const fail = (code: string): Step => update(failTry(revision, cardTry, code, situation.nowMs))
+
   if (confirmed?.tryId !== cardTry.id || confirmed.intentId !== intent.id) {
     if (!isLeasedToThisRun(cardTry, situation) || !cardTry.isSent) return takeOver(revision, cardTry, situation)
     return { kind: 'confirm', ref: toRef(revision), card: offSessionCard(savedCard) }
   }
+
   const outcome = classifyConfirm(confirmed.result, intent)
   if (outcome.kind === 'retry') return WAIT
   if (outcome.kind === 'answer') return 'code' in outcome.answer ? fail(outcome.answer.code) : undefined
+
   // `not-tried` proves that this attempt charged nothing. Do not cancel the PaymentIntent: the customer may be
   // completing 3-D Secure for another attempt.
   if (confirmed.result.kind === 'not-tried') return fail('not-paid')

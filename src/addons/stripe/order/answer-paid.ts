@@ -21,15 +21,18 @@ export function answerPaid(situation: Situation, first: PaidRevision): Step {
   const { request } = situation
   const chosen = request.kind === 'find' && !request.order ? chooseUnrefunded(situation, first) : first
   if ('kind' in chosen) return chosen
+
   const { revision } = chosen
   const { id, amount, currency } = chosen.payment
   if (request.kind === 'checkout' && request.checkout.isSubscription !== (revision.session?.isSubscription ?? false)) {
     const error = `${describeOperation(revision.entry)} was paid in another mode, with ${id}. ${REUSED_ID_ADVICE}`
     return finish(situation, OTHER_PAYMENT, error)
   }
+
   // Leave out the Checkout Session's details. Only `onPaid` gets them, because they are not kept after it has run.
   const payment = { id, amount, currency }
   const asked = request.order?.terms
+
   if (request.kind === 'checkout' || revision.session) {
     // Compare only the customers. A session's total is unknown in advance, and a low amount may just be a discount.
     const askedCustomer = request.kind === 'checkout' ? request.checkout.customer : asked?.customer
@@ -37,10 +40,13 @@ export function answerPaid(situation: Situation, first: PaidRevision): Step {
     const paidDigest = customer === undefined ? revision.entry.fingerprint['customer'] : digest(customer)
     if (!askedCustomer || !paidDigest || paidDigest === digest(askedCustomer))
       return finish(situation, { status: 'paid', payment })
+
     const error = `${describeOperation(revision.entry)} was paid by another customer, with ${id}. ${REUSED_ID_ADVICE}`
     return finish(situation, OTHER_PAYMENT, error)
   }
+
   if (!asked || isIn(revision, 'overruled')) return finish(situation, { status: 'paid', payment })
+
   let paid = { ...revision.terms, amount: payment.amount, currency: payment.currency }
   if (payment.amount === undefined && payment.id.startsWith('pi_')) {
     // Pruning has removed the amount from the entry, so fetch the payment from Stripe.
@@ -48,11 +54,13 @@ export function answerPaid(situation: Situation, first: PaidRevision): Step {
     if (!intent) return { kind: 'retrieve', ref: { intentId: payment.id, account: asked.account } }
     paid = toTerms(intent, undefined)
   }
+
   // Compare customers only if both are known, because a guest may have signed in after paying.
   const isOtherCustomer = paid.customer && asked.customer && paid.customer !== asked.customer
   const isComparable = paid.currency === asked.currency || paid.amount === 0
   if (!isOtherCustomer && !(isComparable && Number(paid.amount) * 2 < asked.amount))
     return finish(situation, { status: 'paid', payment })
+
   const [was, is] = [paid, asked].map((price) =>
     `${price.amount ?? 'an unknown amount'} ${price.currency ?? ''}`.trim(),
   )
@@ -70,15 +78,19 @@ function chooseUnrefunded({ revisions, request, stripe }: Situation, first: Paid
     'settledAtMs' in entry ? entry.settledAtMs : entry.highestWallMs
   const others = listPaid(revisions).filter(({ payment }) => payment.id !== first.payment.id)
   if (others.length === 0 || stripe.isSecretKeyRejected) return first
+
   for (const paid of [first, ...others.sort((a, b) => recordedAtMs(a) - recordedAtMs(b))]) {
     const { id } = paid.payment
     if (!id.startsWith('pi_')) continue
+
     const ref = { intentId: id, account: paid.revision.account ?? request.account }
     const refunded = stripe.refunded.get(id)
     if (refunded === undefined) return { kind: 'list-refunds', ref }
+
     const amount = paid.payment.amount ?? stripe.intents.get(id)?.amount
     if (refunded > 0 && amount === undefined) return { kind: 'retrieve', ref }
     if (refunded < (amount ?? Infinity)) return paid
   }
+
   return first
 }

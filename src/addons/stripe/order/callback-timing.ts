@@ -64,17 +64,21 @@ export function tidyUpCallbacks(situation: Situation): Step | undefined {
     listOpen(situation).some(({ terms, session, state }) => terms ?? session ?? state.phase === 'processing')
   // With `onExpired`, `onFailed` releases stock too. A payment that is under way needs that stock, and ends in a callback.
   const isStockNeeded = situation.hasOnExpired && listOpen(situation).some(({ state }) => state.phase === 'processing')
+
   for (const revision of revisions) {
     const { expiry, failures, lease } = revision
     // Leave a running callback alone. It is marked as done only if it is still due.
     if (lease && lease.untilMs > nowMs) continue
+
     if (isClosed(revisions) && failures.some((code) => code !== 'canceled'))
       return update({ ...revision, failures: failures.map(() => 'canceled') })
     if (isStockNeeded && failures.length > 0 && !isClosed(revisions)) return update({ ...revision, failures: [] })
+
     if (expiry && isReplaced) return update({ ...revision, expiry: undefined })
     const holder = expiry?.heldBy
     if (holder && (holder.untilMs <= nowMs || deadOwners.has(holder.owner)))
       return update({ ...revision, expiry: { ...expiry, heldBy: null } })
   }
+
   return undefined
 }

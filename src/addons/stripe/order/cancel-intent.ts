@@ -48,15 +48,18 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
   const { entry, state } = revision
   const attempt = situation.stripe.cancels.get(state.intentId)
   const intent = situation.stripe.intents.get(state.intentId)
+
   // Only an open session can be expired, so retrieve one first whose time is up.
   const isOver = intent?.session
     ? intent.session.status !== 'open'
     : !intent && revision.session && situation.nowMs > getExpiresAtMs(revision)
   if (!attempt?.isCurrent && !isOver) return { kind: 'cancel', ref: toRef(revision) }
   if (!intent) return { kind: 'retrieve', ref: toRef(revision) }
+
   const answer = toAnswer(intent)
   if (answer.status === 'processing' || !attempt) return finish(situation, { status: 'processing' })
   const error = `${describeOperation(entry)}: Stripe refuses to cancel ${state.intentId}, so nothing else may pay the order. ${attempt.detail}`
+
   // An OXXO or Boleto voucher cannot be canceled before it expires
   // (https://docs.stripe.com/payments/oxxo/accept-a-payment). Stripe may likewise reject expiring a Checkout Session
   // whose customer is in 3-D Secure. Treat such a payment as processing, so that it ends in `onPaid` or `onFailed`.
@@ -69,8 +72,10 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
     const isExplained = !intent.session || intent.session.intentStatus !== undefined
     return { kind: 'update', revision: waiting, error: isExplained ? undefined : error }
   }
+
   // Retry once after a rejected cancel request: the status may have changed between the cancel and the retrieve.
   if (attempt.rejections < 2) return WAIT
+
   const advice = `${error} If it belongs to a Checkout Session that your own code created, expire that session.`
   if (answer.status !== 'requires-action') return finish(situation, { status: 'refused', code: 'not-possible' }, advice)
   // The customer can still complete 3-D Secure, so this is no "no".
@@ -103,9 +108,11 @@ export function giveUpOpen(decision: Decision, situation: Situation): Step | und
   const { revisions, stripe, nowMs } = situation
   const [open] = listOpen(situation)
   if (!open) return undefined
+
   const { entry, state, session, failures, subscriptionId } = open
   const step = stripe.isAccountGone || stripe.missing.has(state.intentId) ? undefined : cancelIntent(open, situation)
   if (step && step.kind !== 'finish') return step
+
   const current = stripe.intents.get(state.intentId)?.session
   const isStuck =
     step?.answer?.status !== 'processing' ||
@@ -113,9 +120,11 @@ export function giveUpOpen(decision: Decision, situation: Situation): Step | und
     subscriptionId !== undefined ||
     nowMs - (open.lastTryAtMs ?? entry.namedAtMs) >= MAX_PROCESSING_MS
   if (!isStuck) return step
+
   // Close the order first. After a crash between the two writes, it must not be payable beside the stuck payment.
   if (!isClosed(revisions) && !findPaid(revisions))
     return searchBefore('no', situation) ?? update(createClosingRevision(situation))
+
   // The decision may come from the command line, so the backend learns of it through `onFailed`.
   const isAwaited = subscriptionId === undefined && (session !== undefined || state.phase === 'processing')
   const ended = { ...endRevision(open, 'canceled'), failures: isAwaited ? [...failures, 'canceled'] : failures }

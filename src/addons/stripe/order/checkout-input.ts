@@ -113,19 +113,23 @@ export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, n
   const { customer: stripeCustomer, ...stripe } = readForm(given.stripe, 'stripe') as FormFields
   for (const [name, why] of Object.entries(FORBIDDEN_PARAMS))
     if (stripe[name] !== undefined) throwInvalid(`stripe.${name}`, `cannot be set: ${why}`)
+
   const mode = stripe['mode'] ?? 'payment'
   const isSubscription = mode === 'subscription'
   mustBe(isSubscription || mode === 'payment', 'stripe.mode', 'payment or subscription')
+
   const uiMode = stripe['ui_mode'] ?? 'hosted_page'
   const isEmbedded = uiMode === 'embedded_page' || uiMode === 'embedded'
   const uiRule = 'hosted_page or embedded_page, because other modes change the session after its creation'
   mustBe(isEmbedded || uiMode === 'hosted_page' || uiMode === 'hosted', 'stripe.ui_mode', uiRule)
+
   mustBe(stripe['line_items'] !== undefined, 'stripe.line_items', 'the list of what the customer buys')
   const noHold = 'automatic, because billonce does not track uncaptured funds'
   const intentData = toFields(stripe['payment_intent_data'])
   mustBe(intentData['capture_method'] !== 'manual', 'stripe.payment_intent_data.capture_method', noHold)
   for (const [method, options] of listMethodOptions(stripe))
     mustBe(options['capture_method'] !== 'manual', `stripe.payment_method_options.${method}.capture_method`, noHold)
+
   const dataParam = getDataParam(isSubscription)
   assertRoom(stripe['metadata'], 'stripe.metadata')
   assertRoom(toFields(stripe[dataParam])['metadata'], `stripe.${dataParam}.metadata`)
@@ -134,16 +138,20 @@ export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, n
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
   const isLifetime = typeof lifetimeMs === 'number' && lifetimeMs >= MIN_LIFETIME_MS && lifetimeMs <= MAX_SESSION_MS
   mustBe(isLifetime, 'lifetimeMs', 'between 30 minutes (1800000) and 24 hours (86400000), in milliseconds')
+
   const customer = readId(given.customer ?? stripeCustomer, 'customer', 'cus_')
   mustBe((stripeCustomer ?? customer) === customer, 'stripe.customer', 'left out, or the same as customer')
   const customerRule = "set for a subscription, because billonce looks for an earlier one among the customer's sessions"
   mustBe(!isSubscription || customer !== undefined, 'customer', customerRule)
+
   const ownIntentId = readIntentId(given.intent, 'intent')
   mustBe(!isSubscription || ownIntentId === undefined, 'intent', 'left out, because it cannot pay for a subscription')
+
   const account = readId(given.account, 'account', 'acct_')
   const createdAtMs = parseCreatedAt(given.createdAt, nowMs)
   const isReadable = createdAtMs !== undefined || (given.createdAt ?? undefined) === undefined
   mustBe(isReadable, 'createdAt', 'a Date, or a timestamp with a time zone')
+
   // Omit `ui_mode` for the hosted page: it is the default, and the value that selects it depends on the API version.
   const hosted = { ...stripe, ui_mode: undefined, mode, customer, success_url: returnUrl }
   // An embedded form that never redirects has no use for a return URL.
@@ -151,6 +159,7 @@ export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, n
   const params = isEmbedded
     ? { ...hosted, ui_mode: 'embedded_page', success_url: undefined, return_url: embeddedReturnUrl }
     : hosted
+
   const pairs = encodeForm({ ...params, account }).split('&')
   const kind = (isSubscription ? DIGEST_PREFIXES.subscription : '') + (isEmbedded ? DIGEST_PREFIXES.embedded : '')
   const terms = { digest: kind + digest(pairs.sort().join('&')), customer, account, isSubscription, isEmbedded }

@@ -113,12 +113,14 @@ export function checkOrder(
 ): CheckedOrder {
   const { amount = order.amount } = options
   const { currency, customer, account, returnUrl, intent, createdAt, maxIntents, stripe = {} } = order
+
   const reserved = RESERVED_PARAMS.find((name) => name in stripe)
   if (reserved !== undefined)
     throwInvalid(
       `order.stripe.${reserved}`,
       'cannot be set, because billonce sets it when it creates or confirms the PaymentIntent',
     )
+
   const params = readForm(stripe, 'order.stripe') as FormFields
   const captures = [params, ...listMethodOptions(params).map(([, fields]) => fields)].map(
     (fields) => fields['capture_method'],
@@ -129,13 +131,16 @@ export function checkOrder(
     'automatic, because billonce does not track uncaptured funds',
   )
   mustBe(params['confirmation_method'] !== 'manual', 'order.stripe.confirmation_method', 'automatic')
+
   mustBe(returnUrl === undefined || URL.canParse(returnUrl), 'order.returnUrl', 'an absolute URL')
   const ownIntentId = typeof intent === 'string' ? readIntentId(intent, 'order.intent') : undefined
   const lowerCaseCurrency = readCurrency(currency, 'order.currency', false).toLowerCase()
   const minAmount = amount === 0 ? undefined : readMinAmount(order)
+
   const createdAtMs = parseCreatedAt(createdAt, nowMs)
   // Treat `null` like a missing field, because orders often come straight from a database.
   const isIgnored = createdAtMs === undefined && (createdAt ?? undefined) !== undefined
+
   return {
     terms: {
       amount: readPrice(amount, lowerCaseCurrency, options.ignoresMinimum ? 1 : minAmount),

@@ -99,6 +99,7 @@ export function createSessionDraft(situation: Situation, asked: CheckedCheckout)
   const { params, digest, customer, isSubscription } = asked
   const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
   const { entry } = revision
+
   const addMetadata = (fields: FormFields): FormFields => ({
     ...fields,
     metadata: {
@@ -109,15 +110,18 @@ export function createSessionDraft(situation: Situation, asked: CheckedCheckout)
       [INTENT_METADATA.checkout]: digest,
     },
   })
+
   // Leave a lifetime near Stripe's limit to its default, which a fast clock cannot exceed.
   const lifetimeMs = asked.lifetimeMs + LIFETIME_MARGIN_MS
   const isShort = lifetimeMs < MAX_SESSION_MS - LIFETIME_MARGIN_MS
   const expiresAt = isShort ? Math.floor((situation.nowMs + lifetimeMs) / 1000) : undefined
+
   // Add our metadata to the PaymentIntent or subscription too, because it does not inherit the session's metadata
   // (https://docs.stripe.com/metadata#copy-metadata).
   const dataParam = getDataParam(isSubscription)
   const data = addMetadata(toFields(params[dataParam]))
   const body = encodeForm({ ...addMetadata(params), [dataParam]: data, expires_at: expiresAt })
+
   const request = { ...entry.request, path: SESSIONS_PATH, body }
   const session = { digest, customer, isSubscription, expiresAtMs: expiresAt && expiresAt * 1000 }
   return { ...revision, entry: { ...entry, request }, session, hasOrderMetadata: true }
@@ -131,13 +135,16 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
   const { entry } = revision
   const terms = intent.session ? undefined : toTerms(intent, account)
   const session = toSessionTerms(intent)
+
   const path = session ? SESSIONS_PATH : INTENTS_PATH
   const request = path === entry.request.path ? entry.request : { ...entry.request, path, body: null }
   // Set a new entry's `namedAtMs` to the session's creation time, because the daily limit of sessions counts by that
   // field. The field cannot change once the entry is stored.
   const namedAtMs = session && entry.version === 0 ? Math.min(entry.namedAtMs, intent.createdAtMs) : entry.namedAtMs
+
   // Drop the saved cards if the terms differ: `resume` may charge a card only at the price that its caller asked for.
   const isSame = terms !== undefined && hasTerms(revision, terms)
+
   return {
     ...revision,
     entry: { ...entry, request, namedAtMs },

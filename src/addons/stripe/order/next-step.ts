@@ -106,13 +106,16 @@ function guard(step: Step, situation: Situation): Step {
   const answer = step.kind === 'finish' ? step.answer : undefined
   const isHandingOut = answer?.status === 'requires-action' && situation.request.kind === 'checkout'
   const isOpening = isHandingOut || (step.kind === 'create' && situation.request.kind === 'checkout')
+
   // Fail a superseded attempt before the next check, because its `onFailed` may release stock.
   const superseded = isOpening ? failSupersededTry(situation) : undefined
   if (superseded) return superseded
+
   if ((step.kind === 'create' || step.kind === 'confirm' || isHandingOut) && isReleaseDue(situation))
     return finish(situation, CHECKING)
   if (step.kind === 'create' && hasJustReleased(situation)) return finish(situation, CHECKING)
   if (step.kind === 'create') return searchBefore('create', situation) ?? step
+
   // A subscription whose first payment has failed blocks the order as a running payment does, but nothing will arrive.
   const isUnpaid = listOpen(situation).some(({ state, session }) => session && state.phase === 'unpaid')
   return answer?.status === 'processing' && isUnpaid
@@ -128,37 +131,45 @@ function tidyUp(situation: Situation): Step | undefined {
   const { revisions } = situation
   const isPaid = findPaid(revisions) !== undefined
   const laterTryIds = new Set<string>()
+
   for (const revision of revisions.toReversed()) {
     if (isIn(revision, 'draft') && (isPaid || revision !== revisions.at(-1)))
       return update(endRevision(revision, 'not-created'))
     if (isPaid && revision.tries.length + revision.failures.length > 0)
       return update({ ...revision, tries: [], failures: [] })
+
     // Remove payment attempts that have moved to a later revision. An attempt is stored on the new revision first and
     // removed from the old revision afterwards, so that a crash cannot lose it.
     const tries = revision.tries.filter(({ id }) => !laterTryIds.has(id))
     if (isIn(revision, 'ended') && tries.length < revision.tries.length) return update({ ...revision, tries })
     for (const { id } of tries) laterTryIds.add(id)
   }
+
   return undefined
 }
 
 function serve(situation: Situation): Step {
   const { revisions, request } = situation
   const paid = findPaid(revisions)
+
   const competing = cancelCompeting(situation)
   if (competing) return competing
   if (request.kind === 'webhook' || request.kind === 'resume') return checkInBackground(situation, paid !== undefined)
+
   // The merchant's own PaymentIntent may have paid the order, or may still be payable beside its payment. So it comes
   // before any answer. And a payment outranks `cancel` and every refusal, because money has moved.
   const first =
     adoptOwnIntent(situation) ?? (request.kind === 'cancel' && request.force && giveUpOpen(request.force, situation))
   if (first) return first
   if (paid) return answerPaid(situation, paid)
+
   if (request.kind === 'cancel' || isBeingCanceled(revisions) || isClosed(revisions)) return close(situation)
   // A later sign-up proves that this one was canceled or used up. Stripe has no record of that, so close it again.
   if (situation.stripe.lostSignUp) return close(situation)
+
   const refusal = request.kind === 'find' ? undefined : (refuseOtherMode(situation) ?? refuseUnknownIntent(situation))
   if (refusal) return refusal
+
   switch (request.kind) {
     case 'pay':
       // `pay` sends the card, so it comes only after we know that this attempt has no result yet.
@@ -286,8 +297,10 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
   const { revisions, stripe, nowMs } = situation
   const result = stripe.created?.result
   if (result?.kind === 'rejected') return answerNo(situation, NOT_POSSIBLE)
+
   const current = revisions.findLast((revision) => isIn(revision, 'draft', 'open'))
   const isUsable = current === revisions.at(-1) && current?.session?.digest === asked.digest
+
   // Check the limit before the open session is expired, because it is the customer's last way to pay.
   const today = revisions.filter((one) => one.session && wasCreated(one) && one.entry.namedAtMs > nowMs - DAY_MS)
   const isAtLimit = today.length >= MAX_SESSIONS_A_DAY
@@ -296,31 +309,37 @@ function checkout(situation: Situation, asked: CheckedCheckout): Step {
 
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   if (outdated) return replaceIntent(outdated, situation)
+
   if (isIn(current, 'open')) {
     // Retrieve the session even if we have just created it: the create response may be a replay with a stale `open`.
     const { intentId } = current.state
     const session = stripe.intents.get(intentId)?.session
     if (!session) return { kind: 'retrieve', ref: toRef(current) }
     if (session.status !== 'open') return finish(situation, { status: 'processing' })
+
     // Stripe does not document whether a retrieve returns the client secret. If not, only a new session has one.
     const isOwn = result?.kind === 'created' && result.intentId === intentId
     const clientSecret = session.clientSecret ?? (isOwn ? result.clientSecret : undefined)
     if (asked.isEmbedded && clientSecret === undefined)
       return isAtLimit ? answerNo(situation, TOO_MANY_TRIES) : replaceIntent(current, situation)
     if (session.expiresAtMs - nowMs < MIN_SESSION_MS && !isAtLimit) return replaceIntent(current, situation)
+
     // Background polls back off from this time, because the customer is likely to pay soon after.
     if (nowMs - (current.lastTryAtMs ?? current.entry.namedAtMs) > MINUTE_MS)
       return update({ ...current, lastTryAtMs: nowMs })
+
     if (asked.isEmbedded && clientSecret)
       return finish(situation, { status: 'requires-action', url: undefined, clientSecret })
     return finish(situation, session.url === undefined ? CHECKING : { status: 'requires-action', url: session.url })
   }
+
   if (!isUsable) {
     // A recent draft with other parameters may belong to a concurrent call, so wait for that call to create its
     // session. Otherwise two calls could end each other's drafts, and neither would get a URL.
     const isBeingCreated = Math.abs(nowMs - current.entry.namedAtMs) < MAX_CREATE_MS
     return isBeingCreated ? WAIT_FOR_OTHER_CALL : update(endRevision(current, 'not-created'))
   }
+
   return create(current, situation)
 }
 
@@ -409,12 +428,15 @@ function answerNo(situation: Situation, answer: Answer | undefined, error?: stri
   const { request, stripe } = situation
   const retrieve = retrieveOpenIntents(situation)
   if (retrieve) return retrieve
+
   const isBeingPaid = listOpen(situation).some(({ state }) => stripe.intents.get(state.intentId)?.session?.intentStatus)
   if (isBeingPaid || listOpenAnswers(situation).some(({ status }) => status === 'processing'))
     return finish(situation, { status: 'processing' })
+
   if (!hasRunningTry(situation)) {
     const step = searchBefore('no', situation) ?? settleAbandonedTries(situation)
     if (step) return step
+
     if (!hasUnresolvedTry(situation)) {
       // A voucher that Stripe would not cancel is stored as processing, but still awaits the customer.
       const action = listOpen(situation).find(({ state, session }) => !session && state.phase !== 'unpaid')
@@ -424,6 +446,7 @@ function answerNo(situation: Situation, answer: Answer | undefined, error?: stri
       return (request.kind === 'pay' ? findAction(situation) : undefined) ?? cancelIntent(action, situation)
     }
   }
+
   // Record that our own attempt has failed before waiting, so that two declined calls do not wait for each other.
   const declineCode = situation.request.kind === 'pay' && answer && 'code' in answer ? answer.code : undefined
   for (const revision of declineCode === undefined ? [] : situation.revisions) {
@@ -432,6 +455,7 @@ function answerNo(situation: Situation, answer: Answer | undefined, error?: stri
     )
     if (own) return update(withTry(revision, { ...own, declineCode }))
   }
+
   return WAIT_FOR_OTHER_CALL
 }
 
@@ -457,12 +481,14 @@ function answerWithoutStripe(situation: Situation): Step {
     (stripe.found !== undefined || findCreatedAtMs(situation) === undefined || canJournalVouch(situation))
   const isFinal = isUnpaid && request.kind !== 'find' && !hasRunningTry(situation) && !hasUnresolvedTry(situation)
   if (isFinal) return finish(situation, NOT_POSSIBLE)
+
   // Lease the browser's attempt until well after that wait. Otherwise it would fail as abandoned, with its card untried.
   for (const revision of revisions) {
     const own = revision.tries.find((cardTry) => isLeasedToThisRun(cardTry, situation) && !cardTry.savedCard)
     if (own && own.lease.untilMs < nowMs + 2 * SECRET_KEY_WAIT_MS)
       return update(withTry(revision, { ...own, lease: { ...own.lease, untilMs: nowMs + 3 * SECRET_KEY_WAIT_MS } }))
   }
+
   return finish(situation, { status: 'checking', retryAfterMs: SECRET_KEY_WAIT_MS })
 }
 

@@ -20,17 +20,20 @@ import { dropTries, endRevision, isAbandoned } from './tries.ts'
 export function recordCreate({ revisions, stripe: { created } }: Situation): Step | undefined {
   const draft = revisions.find(({ entry, state }) => entry.key === created?.key && state.kind === 'draft')
   if (!created || !draft) return undefined
+
   const { result } = created
   if (result.kind === 'key-conflict' || result.kind === 'unclear') return undefined
   if (result.kind === 'created') {
     const phase = draft.session ? 'awaiting-action' : 'unpaid'
     return update({ ...draft, state: { kind: 'open', intentId: result.intentId, phase } })
   }
+
   const withCode = (cardTry: Try): Try => {
     if (result.kind === 'rejected') return { ...cardTry, declineCode: 'not-possible' }
     const isItsCard = result.kind === 'card-rejected' && cardTry.savedCard === created.savedCard
     return isItsCard ? { ...cardTry, declineCode: NEW_CARD_NEEDED } : cardTry
   }
+
   // End the revision after any error. Stripe may replay the error for a day, so the next create needs a new key.
   return update({ ...endRevision(draft, 'not-created'), tries: draft.tries.map(withCode) })
 }
@@ -56,30 +59,36 @@ function recordIntent(revision: RevisionIn<'open'>, intent: Intent, situation: S
   // PaymentIntent instead, if billonce 0.2.0 or earlier restored it after the journal was lost.
   if (intent.id !== state.intentId) return update(withIntent(revision, intent, revision.account))
   if (status === 'paid') return recordPayment(revision, toPayment(intent), situation)
+
   if (isExpiredInAuthentication(intent) && revision.expiredByMs === undefined) {
     // An order that an earlier release has stored as processing keeps that answer at first, so its hour begins now.
     const expiresAtMs = state.phase === 'processing' ? undefined : intent.session?.expiresAtMs
     return update({ ...revision, expiredByMs: Math.min(situation.nowMs, expiresAtMs ?? Infinity) })
   }
+
   if (intent.status === 'canceled' || canAbandonAuthentication(revision, intent, situation))
     return closeFirst(revision, situation) ?? update(recordEnd(revision, intent, situation))
+
   if (intent.status === SUBSCRIPTION_UNPAID) {
     const subscriptionId = intent.session?.checkout.subscription
     // Stripe may retry an open invoice. `onFailed` runs only for the first failure.
     const isReported = revision.subscriptionId !== undefined
     return inPhase('unpaid', { failures: isReported ? failures : [...failures, SUBSCRIPTION_UNPAID], subscriptionId })
   }
+
   // Stripe retries the invoice before `onFailed` has succeeded. That callback would cancel a plan that is being paid.
   if (status === 'processing' && failures.includes(SUBSCRIPTION_UNPAID))
     return inPhase('processing', { failures: [], subscriptionId: undefined })
   // Drop the pending attempts: the processing payment ends in `onPaid` or `onFailed`, which covers all of them.
   if (status === 'processing') return inPhase('processing', dropTries(revision, tries, situation.nowMs))
+
   if (status === 'requires-action') {
     if (state.phase !== 'processing') return inPhase('awaiting-action')
     // Stripe has taken the card of a later attempt, so the payment that was processing has failed since the last check.
     const hasFailed = tries.some(({ isSent }) => isSent)
     return hasVoucherOut(intent) ? undefined : inPhase('awaiting-action', hasFailed ? { failures: withFailure } : {})
   }
+
   if (state.phase !== 'processing') return inPhase('unpaid')
   const abandoned = tries.filter((cardTry) => isAbandoned(cardTry, situation))
   return inPhase('unpaid', { ...dropTries(revision, abandoned, situation.nowMs), failures: withFailure })
@@ -110,6 +119,7 @@ function closeFirst(revision: RevisionIn<'open'>, situation: Situation): Step | 
 function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situation): Revision {
   const { state, failures, subscriptionId } = revision
   const { request, nowMs } = situation
+
   // If the payment was processing, its caller has not been told of the failure. So `onFailed` is due, unless the
   // merchant's own code is canceling the order. A bank debit in Checkout can also begin and fail between two polls. Then only
   // the session's status `complete` shows that a payment was made and has failed.
@@ -121,6 +131,7 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
   const isTakenOver = isExpired && request.kind === 'checkout'
   const hasFailed = (state.phase === 'processing' && !isReportedByCancel && !isTakenOver) || isComplete
   const isReported = subscriptionId !== undefined
+
   const withCode = (cardTry: Try): Try =>
     cardTry.isSent && isAbandoned(cardTry, situation)
       ? { ...cardTry, declineCode: cardTry.declineCode ?? intent.declineCode }
@@ -133,6 +144,7 @@ function recordEnd(revision: RevisionIn<'open'>, intent: Intent, situation: Situ
     expiry: isExpired ? { sessionId: intent.id, heldBy } : undefined,
     subscriptionId: intent.session?.checkout.subscription,
   }
+
   // Remember the IDs that we will meet again without their final status: a failed or abandoned session in a list, and
   // the merchant's own PaymentIntent in every call. Each would otherwise cost more requests, or be adopted again.
   const willReappear = isComplete || isExpiredInAuthentication(intent) || isMerchantCreated(revision)
@@ -144,6 +156,7 @@ export function recordPayment(revision: Revision, payment: NewPayment, situation
   const settled = { ...revision, tries: [], failures: [], expiry: undefined }
   const others = situation.revisions.filter((other) => other !== revision)
   const earlier = findPaid(others)
+
   if (!earlier) {
     // Stripe never pays a canceled PaymentIntent, so `findAlerts` need not compare this payment with those revisions.
     const isOnlyPayment =
@@ -152,6 +165,7 @@ export function recordPayment(revision: Revision, payment: NewPayment, situation
     const noted = isOnlyPayment ? { ...entry, notes: { ...withoutUnseen(entry).notes, isOnlyPayment } } : entry
     return update({ ...settled, entry: noted, state: { kind: 'paid', payment }, lease: situation.callbackLease })
   }
+
   // This is a second payment. Running `onPaid` again would ship the order twice, so report an error for support.
   const subscription = payment.checkout?.subscription
   const wayOut = subscription ? `Cancel and refund the second subscription, ${subscription},` : 'Refund the second'

@@ -81,11 +81,14 @@ export class OrderChecker implements Checker {
     const result = await this.#orders.run(operationId, { kind: 'resume', backupAtMs }, maySend)
     const { answer, revisions, isCallbackDue, intents, reads } = result
     const revision = revisions.find(({ entry }) => entry.key === key)
+
     // A voucher, or the 3-D Secure of an expired session, is stored as processing although no bank is moving money.
     const intent = isIn(revision, 'open') ? intents.get(revision.state.intentId) : undefined
     const isWithBank = intent?.status === 'processing' && intent.session?.intentStatus !== 'requires_action'
+
     // A callback that waits for another payment attempt backs off like one that fails. A voucher can hold it for days.
     const isHeld = revision !== undefined && !listUnheld(revisions, new Map()).includes(revision)
+
     return {
       isClear: answer?.status !== 'checking',
       isCallbackDue: isCallbackDue || isHeld,

@@ -110,6 +110,7 @@ async function findSession(
   const naming = await stripe.listAll(account, SESSIONS_PATH, { payment_intent: intent.id }, parseSession)
   const named = naming?.find(({ session }) => session.intentId === intent.id)
   if (named || !naming) return named ?? 'unclear'
+
   // Most customers pay within an hour, so read that hour first, and the rest of the session's lifetime only if needed.
   const paidAtMs = intent.createdAtMs + MINUTE_MS
   for (const ageMs of [HOUR_MS, MAX_SESSION_MS + HOUR_MS]) {
@@ -120,6 +121,7 @@ async function findSession(
     )
     if (owner || !sessions) return owner ?? 'unclear'
   }
+
   return 'none'
 }
 

@@ -113,17 +113,20 @@ export class OrderRun {
   async run(maySend: (step: StripeStep) => boolean = () => true): Promise<OrderAnswer | undefined> {
     const { journal, callbacks } = this.#context
     const { kind } = this.#request
+
     // `repeatUntilClear` starts no pass after `close()`, but `cancel` needs one to mark the attempts as canceled.
     const result =
       kind === 'pay' || kind === 'checkout' || kind === 'reject' || (kind === 'cancel' && !journal.closing.aborted)
         ? await repeatUntilClear(journal, (isTimeUp) => this.#pass((step) => !isTimeUp() || this.#mayRunLate(step)))
         : await this.#pass((step) => !journal.closing.aborted && maySend(step))
     const answer = result.kind === 'done' ? result.value : ({ status: 'checking' } as const)
+
     const name = answer?.status === 'checking' && callbacks.findCaller(this.order.operationId)?.name
     if (name && kind !== 'find' && isReleaseDue(this.#describe()))
       this.#report(
         `A call inside ${name} got checking: an order becomes payable again only after ${name} has returned, because that releases its stock. Make the call afterwards, such as when the customer comes back.`,
       )
+
     return answer
   }
 
@@ -140,12 +143,15 @@ export class OrderRun {
   /** Releases this run's leases, so that `resume` and `onExpired` need not wait for them to expire. */
   async release(): Promise<void> {
     if (this.order.isReadOnly) return
+
     // Drop any unwritten update. If storing the attempt has failed, the caller is told that nothing was sent, so the
     // attempt must not be stored now.
     this.order.discard()
+
     for (const revision of this.order.revisions) {
       const isHeld = revision.expiry?.heldBy?.owner === this.#owner
       if (!isHeld && !revision.tries.some(({ lease }) => lease.owner === this.#owner)) continue
+
       const expiry = isHeld ? { ...revision.expiry, heldBy: null } : revision.expiry
       const tries = revision.tries.map((cardTry) =>
         cardTry.lease.owner === this.#owner ? { ...cardTry, isReleased: true } : cardTry,
@@ -259,18 +265,23 @@ export class OrderRun {
   async #load(): Promise<void> {
     const { journal, callbacks, hasCheckout } = this.#context
     await this.order.load()
+
     // Inside the order's own callback, a write would wait for that callback's transaction.
     if (this.#request.kind === 'find' && journal.store.transaction && callbacks.findCaller(this.order.operationId))
       this.order.isReadOnly = true
+
     // Forget retrieved statuses unless they are final. Another process may have written a newer status to the journal.
     for (const [id, { status }] of this.#facts.intents)
       if (status !== 'succeeded' && status !== 'canceled') this.#facts.intents.delete(id)
+
     for (const { entry, state, session, tries, failures, expiry, subscriptionId } of this.order.revisions) {
       for (const claim of [...tries.map(({ lease }) => lease), ...(expiry?.heldBy ? [expiry.heldBy] : [])])
         if (await journal.isHolderGone({ ...entry, claim })) this.#deadOwners.add(claim.owner)
+
       const mayFail = failures.length + tries.length > 0 || (state.kind === 'open' && state.phase === 'processing')
       if ((hasCheckout && mayFail) || (state.kind === 'ended' && this.#unreleasedKeys.has(entry.key)))
         await this.#lookUpCallbacks()
+
       // A subscription whose first payment has failed stays open after its `onFailed` has released the stock.
       const holdsStock = (state.kind === 'open' && subscriptionId === undefined) || expiry || failures.length > 0
       if (this.#request.kind === 'checkout' && session && holdsStock) this.#unreleasedKeys.add(entry.key)
@@ -318,11 +329,13 @@ export class OrderRun {
       return await this.#ask(step, situation)
     } catch (error) {
       if (!(error instanceof SecretKeyError)) throw error
+
       const request = this.#request
       const isConnected = request.account !== undefined || situation.revisions.some(({ account }) => account)
       if (request.kind === 'cancel' && request.force && error.isForbidden && isConnected)
         this.#facts.isAccountGone = true
       else if (request.kind === 'cancel' || request.kind === 'webhook' || request.kind === 'resume') throw error
+
       this.#context.onError(error, this.order.operationId)
       this.#facts.isSecretKeyRejected = true
       return true
@@ -423,11 +436,13 @@ export class OrderRun {
       this.#mayRetry = result.mayRetry
       return false
     }
+
     const savedCard = findSavedCard(entry.request.body)
     if (result.kind === 'card-rejected' && savedCard === undefined) result = { kind: 'rejected' }
     // An old draft is sent although its `expires_at` may be too close, because Stripe replays it if it did arrive.
     const isOutdated = (session?.expiresAtMs ?? Infinity) - nowMs < MIN_LIFETIME_MS + 2 * MINUTE_MS
     if (result.kind === 'rejected' && isOutdated) result = { kind: 'outdated' }
+
     facts.created = { key: entry.key, savedCard, result }
     if (result.kind === 'key-conflict') {
       facts.hasKeyConflict = true
@@ -438,8 +453,10 @@ export class OrderRun {
       // failure does not show that, and neither does a success, which may be a replay too.
       facts.hasSeenLatest = true
     }
+
     if (result.kind === 'failed' || result.kind === 'outdated') facts.failedCreates += 1
     if (result.kind !== 'rejected') return true
+
     const detail = describeRejection(entry.request, response)
     const advice = /managed.payments/i.test(detail) ? MANAGED_PAYMENTS_ADVICE : ''
     this.#report(`${describeOperation(entry)}: ${detail} Nothing was charged.${advice}`)

@@ -316,6 +316,7 @@ export function decodeRevision(entry: JournalEntry): Revision {
   const isSession = 'checkout' in entry.fingerprint
   const reply = entry.state === 'accepted' ? entry.receipt.reply : {}
   const isTryLease = tries.some(({ lease }) => lease.owner === claim?.owner && lease.untilMs === claim.untilMs)
+
   return {
     entry,
     state,
@@ -346,6 +347,7 @@ function decodeState(entry: JournalEntry): RevisionState {
       const sessionId = findSessionId(entry)
       if (sessionId !== undefined) return decodeSessionState({ ...entry.receipt, id: sessionId })
       if (id === `${GUARD_PREFIX}draft`) return { kind: 'draft' }
+
       // The cast is safe: only pruning removes the amount, and open entries are never pruned.
       if (status === 'succeeded') return { kind: 'paid', payment: decodePayment(entry.receipt) as NewPayment }
       const stored = status === 'failed' ? reply['status'] : status
@@ -454,14 +456,17 @@ function decodeTries(entry: JournalEntry, state: RevisionState): readonly Try[] 
   // Version 0.2.0 removes the request body after it has reported a saved card as declined. Treat that decline as final,
   // and drop the pending saved-card attempts.
   if (state.kind === 'open' && request.body === null) return stored.filter((cardTry) => !isSavedCardDue(cardTry))
+
   const savedCard = findSavedCard(request.body)
   if (savedCard === undefined || stored.some((cardTry) => cardTry.savedCard === savedCard)) return stored
+
   // billonce 0.2.0 or earlier began a saved-card attempt and stored only the card, in the request body. Rebuild the
   // attempt unless its caller already has a result. The caller is still waiting if the entry is leased, or if nothing
   // but evidence was written after the PaymentIntent's ID was stored (`entry.version` 2).
   const isUnanswered = claim !== null || entry.version - entry.evidence.length <= 2
   const isUntried = entry.state === 'accepted' && entry.receipt.status?.startsWith('requires_') === true
   if (state.kind !== 'draft' && !(isUntried && isUnanswered)) return stored
+
   const lease = claim ?? { owner: 'unknown#0', untilMs: entry.namedAtMs + LEGACY_LEASE_MS }
   const id = deriveTryId(offSessionCard(savedCard))
   // Use the entry's creation time as the start of the saved-card attempt. The lease may belong to a later attempt from
@@ -478,17 +483,20 @@ function isSavedCardDue({ savedCard, declineCode }: Try): boolean {
 export function encodeRevision(revision: Revision, nowMs: number): JournalEntry {
   const { entry, state, terms, tries, failures } = revision
   const base = encodeBase(revision, nowMs)
+
   const settle = (evidence: Evidence): EntryBase & { settledAtMs: number } => {
     const records = [...entry.evidence, toEvidenceRecord(evidence)].slice(-MAX_EVIDENCE_RECORDS)
     return { ...base, claim: null, evidence: records, settledAtMs: nowMs }
   }
   const pending = { state: 'pending', reason: 'not-yet-tried', nextAttemptAtMs: nowMs, notBeforeMs: 0 } as const
+
   const sessionReceipt = encodeSessionReceipt(revision)
   if (sessionReceipt) {
     const isWaitingForCustomer = sessionReceipt.status === `${SESSION_STATUS_PREFIX}open` && failures.length === 0
     const progress = isWaitingForCustomer ? 'requires_action' : 'processing'
     return { ...base, state: 'accepted', receipt: sessionReceipt, progress, nextAction: null }
   }
+
   switch (state.kind) {
     case 'draft':
       return { ...base, ...pending }
@@ -524,9 +532,11 @@ export function encodeRevision(revision: Revision, nowMs: number): JournalEntry 
         const expected = { ...base.expected, ended: state.reason, failures }
         return { ...base, ...pending, expected }
       }
+
       const rejection = { kind: 'not-applied', code: state.reason, status: 0, behindKey: true } as const
       if (entry.state === 'rejected' && entry.rejection.code === state.reason)
         return { ...base, state: 'rejected', rejection, settledAtMs: entry.settledAtMs }
+
       const evidence = { source: 'look-up', found: 'not-applied', atMs: nowMs, rejection } as const
       return { ...settle(evidence), state: 'rejected', rejection }
     }
@@ -557,14 +567,17 @@ function encodeSessionReceipt(revision: Revision): Receipt | undefined {
     ...(closedByMs !== undefined && { closedByMs }),
     ...(expiredByMs !== undefined && { expiredByMs }),
   }
+
   if (state.kind === 'open' && isSessionId(state.intentId))
     return receipt(state.intentId, state.phase === 'awaiting-action' ? 'open' : state.phase, due)
+
   if (state.kind === 'paid' && state.payment.checkout) {
     const { id: payment, amount, currency, checkout } = state.payment
     const { id, customer = null, metadata, subscription } = checkout
     const reply = { payment, amount, currency, customer, metadata }
     return receipt(id, 'paid', { ...reply, ...(subscription !== undefined && { subscription }) })
   }
+
   const owesResult = state.kind === 'ended' && (expiry !== undefined || tries.length + failures.length > 0)
   const id = expiry?.sessionId ?? findSessionId(entry)
   return owesResult && id !== undefined ? receipt(id, 'ended', due) : undefined
@@ -597,9 +610,11 @@ function encodeNotes({ state, isRecovered, tryLog, lastTryAtMs }: Revision, stor
 function encodeBase(revision: Revision, nowMs: number): EntryBase {
   const { entry, state, account, tries } = revision
   const expected = encodeExpected(revision)
+
   // `decodeTries` can read a saved card in the request body as a pending attempt, so keep it there only while it is one.
   const dueCard = state.kind === 'open' ? tries.find(isSavedCardDue)?.savedCard : undefined
   const body = state.kind === 'draft' ? entry.request.body : replaceSavedCard(entry.request.body, dueCard)
+
   // Put the account and the flags into the fingerprint as well, because the fingerprint survives pruning.
   const flags = {
     [INTENT_METADATA.order]: revision.hasOrderMetadata || undefined,
@@ -607,12 +622,15 @@ function encodeBase(revision: Revision, nowMs: number): EntryBase {
     isSubscription: revision.session?.isSubscription || undefined,
   }
   const remembered = { ...expected, account, ...flags } as JsonObject
+
   // Store the lease of an unresolved attempt as the entry's lease. Without transactions, that keeps another process
   // from running a callback meanwhile.
   const tryLease = tries.findLast((cardTry) => cardTry.declineCode === undefined && cardTry.isSent)?.lease
+
   // A new payment attempt or a payment ends the alert about an earlier failure.
   const isRetried = tries.length > 0 || 'payment' in state
   const kept = getEntryBase(isRetried ? withoutUnseen(entry) : entry)
+
   return {
     ...kept,
     notes: encodeNotes(revision, kept.notes),

@@ -76,19 +76,23 @@ export class StoredOrder {
     const revision = this.#staged
     this.#staged = undefined
     if (!revision || this.isReadOnly) return 'current'
+
     const before = revision.entry
     const next = encodeRevision(revision, this.#journal.clock.nowMs())
     const missing = this.#entries.length === 0 ? findMissingValue(next.operationId) : undefined
     if (missing !== undefined) throwInvalid('operationId', `contains '${missing}': a value is missing`)
+
     const isWritten =
       before.version === 0
         ? (await this.#journal.insert(next, this.#entries)).inserted
         : (await this.#journal.tryChange(before, next)) === next
     if (!isWritten) return 'stale'
+
     this.hasWritten = true
     this.isVerified = true
     this.#entries = insertInOrder(this.#entries, next, (entry) => entry)
     this.#put(decodeRevision(next))
+
     // Reload the order after reopening a revision that had ended. Another process may have inserted a later revision,
     // which the version check on this entry cannot detect.
     const isRevived =

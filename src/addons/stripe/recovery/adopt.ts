@@ -56,8 +56,10 @@ export function recover(situation: Situation): Step | undefined {
     if (!overruled.state.payment || intent.status === 'succeeded')
       return update({ ...overruled, state: { kind: 'open', intentId: givenId, phase: 'unpaid' } })
   }
+
   const step = (hasGivenId ? undefined : searchBefore('anything', situation)) ?? adoptFound(situation)
   if (step) return step
+
   const conflictKey = stripe.created?.result.kind === 'key-conflict' && stripe.created.key
   const conflicted = revisions.find(({ entry, state }) => state.kind === 'draft' && entry.key === conflictKey)
   const lost = conflicted ?? (overruled?.state.payment ? undefined : overruled)
@@ -73,23 +75,29 @@ export function adoptOwnIntent(situation: Situation): Step | undefined {
   const intentId = getOwnIntentId(request)
   if (intentId === undefined || stripe.missing.has(intentId) || stripe.isAccountGone) return undefined
   if (isOnRecord(intentId, revisions)) return undefined
+
   const ended = revisions.find((revision) => findEndRecord([revision], intentId))
   if (ended) return recheckGivenUp(ended, intentId, situation)
+
   const account = getAskedAccount(request)
   const [first] = revisions
   if (first) {
     // A paid order that began with the merchant's PaymentIntent needs no request, even if an earlier version ended it.
     if (findPaid(revisions) && isMerchantCreated(first)) return undefined
+
     const intent = stripe.intents.get(intentId)
     if (!intent) return { kind: 'retrieve', ref: { intentId, account }, mayBeMissing: true }
     if (intent.status === 'canceled' || (intent.scope === name.scope && intent.order === name.operationId))
       return undefined
+
     // If it is paid or under way, nothing else may stay payable.
     const payable = listOpen(situation).find(({ state }) => !stripe.cancels.has(state.intentId))
     if (payable && classify(intent) !== 'idle') return { kind: 'cancel', ref: toRef(payable) }
+
     const latest = revisions.at(-1)
     if (isIn(latest, 'draft')) return update(endRevision(latest, 'not-created'))
   }
+
   const state = { kind: 'open', intentId, phase: 'unpaid' } as const
   return update({ ...createRevision(situation, getNextNumber(situation), state), account })
 }
@@ -110,6 +118,7 @@ function recheckGivenUp(revision: Revision, intentId: string, situation: Situati
 function adoptFound(situation: Situation): Step | undefined {
   const { revisions, request, stripe } = situation
   const candidates = [...(request.kind === 'webhook' ? [request.found] : []), ...(stripe.found ?? [])]
+
   // Store the most important status first, so that a crash cannot leave only a less important one in the journal. Of
   // two open Checkout Sessions, prefer the later one, because the customer may have its URL.
   const rank = ({ intent }: FoundIntent): number => STATUSES.indexOf(classify(intent))
@@ -118,6 +127,7 @@ function adoptFound(situation: Situation): Step | undefined {
   const sorted = candidates
     .map((candidate) => resolve(candidate, candidates, situation))
     .toSorted((a, b) => rank(b) - rank(a) || order(a) - order(b))
+
   for (const candidate of sorted) {
     const { id, session } = candidate.intent
     if (isOnRecord(id, revisions) || isOnRecord(session?.intentId ?? '', revisions)) continue
@@ -126,6 +136,7 @@ function adoptFound(situation: Situation): Step | undefined {
       : adopt(candidate, situation)
     if (step) return step
   }
+
   return undefined
 }
 
@@ -138,17 +149,20 @@ function resolve(candidate: FoundIntent, candidates: readonly FoundIntent[], sit
   const { revisions, stripe, nowMs } = situation
   const current = stripe.intents.get(intent.id)
   const markDead = (dead: Intent): FoundIntent => ({ ...candidate, intent: { ...dead, status: 'canceled' } })
+
   // Treat an expired session as canceled if its revision has ended or has a successor. Both happen only after we have
   // verified that the session can never be paid, or have given up on its 3-D Secure.
   const slot = revisions.find(({ entry }) => entry.revision === revisionNumber)
   const hasEnded = isIn(slot, 'ended') && slot.state.reason === 'canceled'
   const isReplaced = hasEnded || candidates.some((other) => other.revisionNumber > revisionNumber)
+
   if (current?.session) {
     // Without a record, the journal was lost. We cannot have given up on a session that is new, or was open just now.
     const isOld = nowMs - current.createdAtMs >= MAX_AUTHENTICATION_MS && !stripe.cancels.has(current.id)
     const isAbandoned = findEndRecord(revisions, current.id) !== undefined || (isReplaced && isOld)
     return isExpiredInAuthentication(current) && isAbandoned ? markDead(current) : { ...candidate, intent: current }
   }
+
   const isDead =
     intent.session?.status === 'expired'
       ? isReplaced

@@ -62,21 +62,26 @@ export function searchBefore(next: 'anything' | 'create' | 'no' | 'adopt', situa
   if (stripe.found || stripe.isAccountGone) return undefined
   if (isLost(situation)) return search
   if (next === 'anything') return undefined
+
   // Later runs assume that a stored open revision is the order's latest, but a later one may already be paid.
   if (next === 'adopt') return request.kind === 'webhook' && request.isOnlySession ? undefined : search
+
   // `find` opens no way to pay, so it trusts a journal that has any PaymentIntent or session of ours. It must not
   // close the order on that trust, because nothing searches for a closed order's payments.
   const isKnown = revisions.some((revision) => wasCreated(revision) && !isMerchantCreated(revision))
   if (request.kind === 'find' && !request.mustSearch && isKnown && !isBeingCanceled(revisions)) return undefined
+
   // A later PaymentIntent is created only after the open one is canceled. Checkout may not have known the merchant's.
   const open = listOpen(situation).filter(({ state }) => stripe.intents.get(state.intentId)?.status !== 'canceled')
   if (open.some((revision) => !(situation.hasCheckout && isMerchantCreated(revision)))) return undefined
   if (stripe.hasSeenLatest) return next === 'create' && !canJournalVouch(situation) ? search : undefined
+
   // Search if the order has earlier revisions, because a journal restored from a backup may lack the later ones. Also
   // search if the caller passed no order, because the order's age is then unknown.
   if (!isFirstTry(situation) || !(request.order || request.kind === 'checkout')) return search
   // A sign-up's ID lives as long as its user, and a second subscription bills again and again. So trust no `createdAt`.
   if (request.kind === 'checkout' && request.checkout.isSubscription) return search
+
   // Also search for a free order that is more than a minute old. For other orders, Stripe would reveal an earlier
   // PaymentIntent by replaying the create request, but a free order sends no create request.
   const isFree = next === 'create' && request.order?.terms.amount === 0
@@ -88,11 +93,13 @@ export function planSearch(situation: Situation): SearchPlan {
   const { name, request, revisions, stripe, nowMs } = situation
   const asked = request.kind === 'checkout' ? request.checkout : request.order?.terms
   const askedAccount = request.kind === 'webhook' ? request.found.account : getAskedAccount(request)
+
   // Pruning leaves only a digest of the account.
   const getAccount = (revision: Revision): string | undefined =>
     isInAccount(revision, askedAccount) ? askedAccount : revision.account
   const ids = new Set(revisions.map(getAccount))
   if (asked || askedAccount !== undefined || ids.size === 0) ids.add(askedAccount)
+
   const known = [
     ...(asked ? [asked] : request.kind === 'webhook' ? [{ ...request.found.intent, account: askedAccount }] : []),
     ...revisions.map(({ session, terms, account }) => ({ customer: (session ?? terms)?.customer, account })),
@@ -106,6 +113,7 @@ export function planSearch(situation: Situation): SearchPlan {
     const customer = known.find((one) => one.account === account && one.customer)?.customer
     return { account, customer, isOptional: isUnused && account !== undefined && account !== askedAccount }
   })
+
   const createdAtMs = findCreatedAtMs(situation)
   const firstTryAtMs = revisions[0]?.entry.namedAtMs ?? nowMs
   const sinceMs = Math.min(createdAtMs ?? firstTryAtMs - YOUNG_JOURNAL_MS, firstTryAtMs) - HOUR_MS
@@ -121,10 +129,12 @@ export function planSearch(situation: Situation): SearchPlan {
   ].filter((terms) => terms !== undefined)
   const isUnknown = modes.length === 0 && !revisions.some(({ terms }) => terms) && !request.order
   const mode = modes.some(({ isSubscription }) => isSubscription) ? 'subscription' : isUnknown ? 'unknown' : 'payment'
+
   // `find` opens no way to pay, so the customer's own sessions are enough. A page asks too often to read more.
   const isEnough = request.kind === 'find' && (request.order ?? accounts.every(({ customer }) => customer))
   const open =
     isEnough && !isLost(situation) ? undefined : planOpenSessions(situation, openFromMs, mode === 'subscription')
+
   const isCacheable = !stripe.hasKeyConflict && isFirstTry(situation)
   return {
     name,

@@ -54,16 +54,19 @@ export class IntentSearch {
   async find(stripe: StripeApi, plan: SearchPlan): Promise<SearchResult | undefined> {
     const cacheKey = JSON.stringify([plan.name.operationId, plan.sessions, !plan.open, plan.accounts])
     if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return { found: [], laterSignUps: [] }
+
     const startMs = this.#clock.nowMs()
     const found = new Map<string, FoundIntent>()
     const laterSignUps = new Set<string>()
     const identify = createIdentifier(plan.name)
+
     for (const place of plan.accounts) {
       const intents = await this.#findInAccount(stripe, plan, place, identify).catch((error: unknown) => {
         if (place.isOptional && error instanceof SecretKeyError && error.isForbidden) return []
         throw error
       })
       if (!intents) return undefined
+
       // Later requests have newer statuses, so they overwrite earlier ones.
       for (const intent of intents) {
         const revisionNumber = identify(intent)
@@ -71,11 +74,13 @@ export class IntentSearch {
         else if (isLaterSignUp(intent, plan.name, place)) laterSignUps.add(intent.order)
       }
     }
+
     // Stripe allows only 20 searches a second. And a slow search may have used up its caller's time limit, so that the
     // next call would time out too if it had to search again.
     const isSlow = this.#clock.nowMs() - startMs > SLOW_SEARCH_MS
     if (found.size + laterSignUps.size === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
       this.#empty.set(cacheKey, true)
+
     return { found: [...found.values()], laterSignUps: [...laterSignUps] }
   }
 
@@ -91,9 +96,11 @@ export class IntentSearch {
         return intents && [...sessions, ...intents]
       }
     }
+
     const hits = await searchIntents(stripe, plan, account, identify)
     const listed = hits && (await listSessions(stripe, plan, place))
     if (!hits || !listed) return undefined
+
     // Unlike the search index, a list is up to date at once. A customer can create the PaymentIntent of a lost Checkout
     // Session at any time by paying. So list after the sessions, and share the list only if the order has none.
     const listRecent = (): Promise<Intents> => listIntents(stripe, account, plan.unindexedFromMs, plan.maxPages)
@@ -107,6 +114,7 @@ export class IntentSearch {
     } finally {
       if (!recent) this.#recent.delete(cacheKey)
     }
+
     return recent && [...listed.sessions, ...hits, ...recent]
   }
 }
@@ -121,11 +129,13 @@ async function searchIntents(
   // The clause with the order's ID finds every revision, however high its number.
   let clauses: [string, string][] = [[INTENT_METADATA.order, plan.name.operationId]]
   let { lastKeyOnly } = plan
+
   for (let number = 1; number <= lastKeyOnly + REVISIONS_AHEAD; clauses = []) {
     while (clauses.length < MAX_CLAUSES) {
       clauses.push([INTENT_METADATA.key, deriveKey(plan.name, number)])
       number += 1
     }
+
     const result = await stripe.search(account, INTENTS_PATH, clauses)
     // Accounts in India have no search (https://docs.stripe.com/search), and neither may a user's fake, so they need a list.
     if (result.kind === 'rejected' || (result.kind === 'no-list' && !stripe.isLive))
@@ -133,11 +143,13 @@ async function searchIntents(
     // A 404 does not come from Stripe, so in live mode it justifies no list that is long, or that may begin too late.
     if (result.kind === 'no-list' && !plan.isSinceGuessed)
       return stripe.parseAll(await stripe.list(account, INTENTS_PATH, createdBetween(plan.sinceMs), 1), parseIntent)
+
     const intents = stripe.parseAll(result, parseIntent)
     if (!intents) return undefined
     hits.push(...intents)
     for (const intent of intents) if (intent.order === '') lastKeyOnly = Math.max(lastKeyOnly, identify(intent) ?? 0)
   }
+
   return hits
 }
 
@@ -161,6 +173,7 @@ async function listSessions(
   place: Place,
 ): Promise<{ sessions: readonly Intent[]; isWhole: boolean } | undefined> {
   if (plan.sessions === 'none') return { sessions: [], isWhole: true }
+
   const { open, isLost } = plan
   const { account, customer } = place
   // A subscription can be years old, and its payments have none of our metadata, so `sinceMs` must not hide it.
@@ -173,6 +186,7 @@ async function listSessions(
   // Stripe may reject the filter for a deleted customer.
   const own = listed && listed.kind !== 'rejected' ? stripe.parseAll(listed, parseSession) : []
   if (!own) return undefined
+
   let sessions = [...newest, ...own]
   const toMs = Math.min(open?.toMs ?? -Infinity, newest.at(-1)?.createdAtMs ?? Infinity)
   if (open && open.fromMs <= toMs) {
@@ -184,8 +198,10 @@ async function listSessions(
     if (!older) return undefined
     sessions = [...sessions, ...older]
   }
+
   if (plan.sessions === 'payment' || (listed?.kind === 'complete' && canRelyOnCustomer(plan, place)))
     return { sessions, isWhole: false }
+
   const started = await searchSubscriptionSessions(
     stripe,
     account,

@@ -29,13 +29,16 @@ export function checkRefundParams(params: RefundParams): RefundParams {
   assertObject(params, 'refund')
   assertKnownOptions(params, ['account', 'amount', 'customer', 'id', 'stripe'], '')
   const { amount, stripe = {} } = params
+
   const id = readName(parseObjectId(params.id), 'id')
   const missing = findMissingValue(id)
   if (missing !== undefined) throwInvalid('id', `contains '${missing}': a value is missing`)
+
   assertObject(stripe, 'stripe')
   const reserved = ['amount', 'charge', 'payment_intent'].find((name) => name in stripe)
   if (reserved !== undefined)
     throwInvalid(`stripe.${reserved}`, 'cannot be set: it follows from the order and from amount')
+
   return {
     id,
     amount: amount === undefined ? undefined : readAmount(amount, 'amount'),

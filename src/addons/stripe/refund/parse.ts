@@ -22,10 +22,12 @@ export interface StripeReversal extends Reversal {
 
 export function parseReversal(json: JsonValue | undefined): StripeReversal | undefined {
   if (!isJsonObject(json)) return undefined
+
   const { object: kind, id, amount, currency, status, metadata } = json
   if ((kind !== 'refund' && kind !== 'dispute') || typeof id !== 'string' || typeof status !== 'string')
     return undefined
   if (typeof amount !== 'number' || typeof currency !== 'string') return undefined
+
   return {
     kind,
     id,

@@ -66,6 +66,7 @@ export class Refunds {
   async refund(operationId: string, given: RefundParams): Promise<RefundAnswer> {
     const { journal, onError } = this.context
     const params = checkRefundParams(given)
+
     const order = await this.#orders.run(readOperationId(operationId), {
       kind: 'find',
       mustSearch: true,
@@ -73,6 +74,7 @@ export class Refunds {
       customer: params.customer,
     })
     if (order.answer?.status === 'checking') return { status: 'checking' }
+
     const payments = order.revisions.flatMap((revision) => findPaid([revision]) ?? [])
     // If the order was paid twice, `find` returns the earliest payment that is not fully refunded.
     const currentId = order.answer?.status === 'paid' ? order.answer.payment.id : undefined
@@ -87,26 +89,32 @@ export class Refunds {
       const others = payments.filter(({ payment }) => payment.id !== current.payment.id && payment.id.startsWith('pi_'))
       const paid = (await this.#findRefunded(others, name, params.account)) ?? current
       if (paid === 'unclear') return { status: 'checking' }
+
       const intentId = paid.payment.id
       const { metadata, ...more } = params.stripe ?? {}
       const { key, id, asked: askedField } = REFUND_METADATA
       const ours = { [key]: deriveKey(name, 1), [id]: name.subject, [askedField]: asked }
       const all = { ...(isJsonObject(metadata) ? metadata : {}), ...ours }
       const body = encodeForm({ ...more, payment_intent: intentId, amount: params.amount, metadata: all })
+
       const state = { kind: 'sending', body, hadServerError: false } as const
       entry = await this.#insert(name, resolveAccount(paid.revision, params.account), { state, intentId, asked })
     }
+
     const stored = entry
     assertSameAmount(decodeRefund(stored), asked)
+
     try {
       await repeatUntilClear(journal, () => runRefundPass(this.context, stored, { hasCaller: true }))
     } catch (error) {
       if (!(error instanceof SecretKeyError)) throw error
       onError(error, operationId)
     }
+
     const after = decodeRefund(await journal.reread(stored, { entry: stored, sentByThisCall: true }))
     // Check the amount again: Stripe may have returned an earlier refund with this `id` that the journal had lost.
     assertSameAmount(after, asked)
+
     await this.#runner.runDue([after.entry])
     if (after.state.kind === 'made') await this.onMade?.(after.state.id, getAccount(stored))
     return toRefundAnswer(after)
@@ -170,18 +178,22 @@ export class Refunds {
   ): Promise<JournalEntry | 'not-ours' | 'unclear'> {
     const { journal, stripe } = this.context
     const { paymentId: intentId, asked } = reversal
+
     const entry = reversal.key === '' ? undefined : await journal.get(reversal.key)
     const known = entry && decodeRefund(entry)
     const isSame = known?.intentId === intentId && (known.state.kind !== 'made' || known.state.id === reversal.id)
     if (known && isSame) return known.entry
     if (intentId === '' || (reversal.ownId === '' && !hasReversals)) return 'not-ours'
+
     const intent = await stripe.retrieve(account, INTENTS_PATH, intentId, parseIntent)
     if (typeof intent === 'string') return intent === 'missing' ? 'not-ours' : 'unclear'
+
     // Refresh the order first, because the journal may not have recorded its payment yet.
     const order = await this.#orders.refreshPayment(intent, account)
     if (order?.answer?.status === 'checking') return 'unclear'
     const paid = order?.revisions.find((revision) => findPaid([revision])?.payment.id === intentId)
     if (!paid) return 'not-ours'
+
     const ownName = createRefundName(paid.entry, REFUND_KINDS.own, reversal.ownId)
     const isOwn = !known && deriveKey(ownName, 1) === reversal.key
     const name = isOwn ? ownName : createRefundName(paid.entry, REFUND_KINDS[reversal.kind], reversal.id)
@@ -202,6 +214,7 @@ export class Refunds {
       expected: Number(fields.asked) > 0 ? { amount: Number(fields.asked) } : {},
       longestRequestMs: MAX_REQUEST_MS,
     }
+
     const isOwn = name.kind === REFUND_KINDS.own
     const entry = encodeRefund(
       { ...fields, entry: empty, isOwn, reportedStatus: undefined, uncertain: undefined },

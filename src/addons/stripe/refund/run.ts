@@ -65,6 +65,7 @@ export async function runRefundPass(
   for (let steps = 0; steps < MAX_STEPS; steps += 1) {
     const step = nextRefundStep(refund, facts, hasCaller, clock.nowMs())
     if (step.kind !== 'done' && step.kind !== 'wait' && !maySend()) break
+
     if (step.kind === 'retrieve') {
       const response = await stripe.get(account, `${stored.request.path}/${encodeURIComponent(step.id)}`)
       const current = response.kind === 'http' && response.status === 200 && parseReversal(parseReceived(response.body))
@@ -87,6 +88,7 @@ export async function runRefundPass(
           if (error instanceof SecretKeyError) await store(withoutLastAttempt(refund))
           throw error
         })
+
       const result = parseRefundResponse(response)
       if (result.kind === 'rejected')
         onError(new Error(describeRejection(stored.request, response)), stored.operationId)
@@ -98,5 +100,6 @@ export async function runRefundPass(
       return step.kind === 'done' ? { kind: 'done', value: undefined } : { kind: 'unclear' }
     }
   }
+
   return { kind: 'unclear' }
 }

@@ -125,6 +125,7 @@ export function encodeRefund(refund: StoredRefund, nowMs: number): JournalEntry 
     ...('code' in state && { code: state.code }),
     ...(reportedStatus !== undefined && { told: reportedStatus }),
   }
+
   const price = state.kind === 'made' ? { amount: state.amount, currency: state.currency } : {}
   const base = {
     ...getEntryBase(entry),
@@ -135,11 +136,13 @@ export function encodeRefund(refund: StoredRefund, nowMs: number): JournalEntry 
     droppedInDoubt: uncertain?.count ?? 0,
     window: { ...entry.window, startAtMs: uncertain?.sinceMs ?? null },
   }
+
   const receipt = { id: facts.id ?? 'none-yet', status, reply: {} }
   if (state.kind === 'stuck') return { ...base, state: 'unknown', reason: 'recorded-failure', receipt: null }
   if (isCallbackDue(refund) || ![...RETURNED, ...NOT_RETURNED].includes(status))
     return { ...base, claim: entry.claim, state: 'accepted', receipt, progress: 'processing', nextAction: null }
   if (RETURNED.includes(status)) return { ...base, state: 'succeeded', receipt, settledAtMs: nowMs }
+
   const rejection = { kind: 'not-applied', code: facts.code || status, status: 0, behindKey: true } as const
   // Mark our own failed refund as `unseen`, which raises an alert even after `onRefundFailed`: the customer is still
   // owed the money. The exception is a rejection returned straight to the caller, which was never stored as `refused`

@@ -76,6 +76,7 @@ export class RenewalCallbacks implements CallbackSource {
   findDue(entry: JournalEntry): DueCallback | undefined {
     if (isTrackedEntry(entry)) return this.#findDueListeners(entry)
     if (isWaitingGrantEntry(entry)) return this.#findDueGrant(entry)
+
     const due = this.#base.findDue(entry)
     const grants = this.#grants
     if (due?.name === 'onPaid' && grants) {
@@ -88,6 +89,7 @@ export class RenewalCallbacks implements CallbackSource {
         ])
       return { ...due, isOwn: true, prepare }
     }
+
     if (due?.name !== 'onReversed' || !this.#settings.reversals) return due
     const prepare = async (): Promise<RunCallback | 'wait'> => {
       const type = entry.kind === REFUND_KINDS.dispute ? 'dispute' : 'refund'
@@ -118,10 +120,12 @@ export class RenewalCallbacks implements CallbackSource {
     const { due, done, payload, stateId } = tracked
     const [first] = due
     if (!first || !payload) return undefined
+
     // Those that this process has run together, in one transaction. The rest stay due for another process.
     const lacking = due.findIndex((name) => !this.#settings[toOptionName(name)])
     const own = lacking < 0 ? due : due.slice(0, lacking)
     const next = { ...tracked, due: due.slice(own.length), done: [...done, ...own] }
+
     return {
       name: toOptionName(own.at(-1) ?? first),
       id: `${stateId} ${own.join()}`,

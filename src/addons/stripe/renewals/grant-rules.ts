@@ -148,13 +148,16 @@ export function planInvoice(
   const select = (kind: ListedLine['kind']): ListedLine[] => listed.filter((line) => line.kind === kind)
   const getExpiry = (of: readonly Line[]): number => Math.max(paidAtMs, ...of.map(({ endMs }) => endMs)) + graceMs
   const namesEarlier = ({ credited }: Line): boolean => credited !== undefined && credited.invoice !== id
+
   const [periods, trials] = [select('period'), select('trial')]
   const reduction = sum(select('unused'), (line) => (namesEarlier(line) ? 0 : line.credits))
   const amount = sum(periods, ({ credits }) => credits) - reduction
+
   const grants: PlannedGrant[] =
     amount > 0 ? [{ id, amount, expiresAtMs: getExpiry(periods), description: 'Plan' }] : []
   for (const line of select('one-time').filter(({ credits }) => credits > 0))
     grants.push({ id: grants.length === 0 ? id : `${id}:${line.id}`, amount: line.credits, description: 'Pack' })
+
   const trial = { id: subscription, amount: trialCredits, expiresAtMs: getExpiry(trials), description: 'Trial' }
   return {
     id,
@@ -208,12 +211,14 @@ function listLosses(tally: Tally, { grants, total }: Purchase): { grant: string;
   return grants.map(({ id, amount }, index) => {
     const net = Math.max(0, amount - deducted)
     deducted -= amount - net
+
     const isFirst = index === 0
     const byShop = isFirst ? sum(tally.reversals, ({ credits = 0 }) => credits) : 0
     const byShare = sum(tally.reversals, (one) =>
       one.credits === undefined ? Math.ceil((net * one.amount) / Math.max(total, one.amount, 1)) : 0,
     )
     const unused = isFirst ? sum(tally.unused, (line) => countUnused(tally, line)) : 0
+
     // The larger share, and not the sum: a refund after a downgrade usually pays out that very unused time.
     return { grant: id, amount: Math.min(amount, Math.max(unused, byShop + Math.min(net, byShare))) }
   })
@@ -222,13 +227,16 @@ function listLosses(tally: Tally, { grants, total }: Purchase): { grant: string;
 /** Adds the calls that make the revokes of each grant equal its loss. */
 function matchRevokes(tally: Tally, { ids, description }: Cause, calls: LedgerCall[]): Tally {
   if (!tally.granted) return tally
+
   const { account } = tally.granted
   let { revokes } = tally
   const isUsed = (id: string): boolean =>
     [...revokes, ...calls.filter(({ kind }) => kind === 'revoke')].some((one) => one.id === id)
+
   for (const { grant, amount: loss } of listLosses(tally, tally.granted)) {
     const live = revokes.filter((revoke) => revoke.grant === grant && revoke.amount > 0)
     let missing = loss - sum(live, ({ amount }) => amount)
+
     // The ledger refunds only whole revokes. Begin with the cause's own, and revoke again what is then missing.
     const own = live.filter(({ id }) => id === ids[0] || id.startsWith(`${ids[0]}:`))
     for (const revoke of new Set([...own, ...live.toReversed()])) {
@@ -238,10 +246,12 @@ function matchRevokes(tally: Tally, { ids, description }: Cause, calls: LedgerCa
       calls.push({ kind: 'refund', id: revoke.id, account, description })
     }
     if (missing === 0) continue
+
     const id = [ids[0], ids.join(':')].find((one) => !isUsed(one)) ?? [...ids, revokes.length].join(':')
     revokes = [...revokes, { id, grant, amount: missing }]
     calls.push({ kind: 'revoke', id, grant, amount: missing, account, description })
   }
+
   return { ...tally, revokes }
 }
 

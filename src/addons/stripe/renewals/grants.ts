@@ -74,6 +74,7 @@ export function readGrantSettings(options: GrantsOptions<unknown>, isBuilding: b
   mustBe(ledger !== undefined, 'grants.credits', 'a ledger from createCredits')
   mustBe(typeof options.getAccount === 'function', 'grants.getAccount', 'a function')
   mustBe(isDate(since) && !Number.isNaN(since.getTime()), 'grants.since', 'a valid Date')
+
   assertObject(prices, 'grants.prices')
   mustBe(!(Symbol.iterator in prices), 'grants.prices', 'a plain object, such as { price_123: 500 }')
   for (const [id, credits] of isBuilding ? [] : Object.entries(prices)) {
@@ -82,6 +83,7 @@ export function readGrantSettings(options: GrantsOptions<unknown>, isBuilding: b
     mustBe(isPriceId, 'grants.prices', `keyed by the IDs of prices, and not by ${JSON.stringify(id)}`)
     mustBe(Number.isSafeInteger(credits) && credits >= 0, `grants.prices.${id}`, 'a whole number of credits from 0')
   }
+
   return {
     ledger,
     prices: new Map(Object.entries(prices)),
@@ -149,9 +151,11 @@ export class Grants {
     const isUndone = NOT_RETURNED.includes(status)
     // An old dispute that is won now still returns what the shop had revoked under its ID.
     if (payload.createdAtMs < this.#settings.sinceMs && !isUndone) return DO_NOTHING
+
     const reader = new Reader(this.#stripe, account)
     const payment = invoice?.id ?? String(payload.orderId)
     const old = await (invoice ? this.#readOldInvoice(reader, payment) : this.#readOldPack(reader, payment, paymentId))
+
     const [taken, undone] = kind === 'refund' ? ['Refund', 'Failed refund'] : ['Dispute', 'Closed dispute']
     return this.#inTransaction(old, async ({ ledger, loadTally }) => {
       const { granted } = await loadTally(payment)
@@ -170,6 +174,7 @@ export class Grants {
     const { buyer } = sale
     const unlisted = listUnlisted(sale, this.#settings.prices)
     const mustWait = purchase.grants.length === 0 && unlisted.length > 0 && (await this.#mayHaveAccount(buyer))
+
     const related = new Set([purchase, ...later].flatMap((one) => [one.id, ...listCredited(one)]))
     return this.#inTransaction(old, async ({ db, store, ledger, loadTally }) => {
       for (const id of related) await loadTally(id)
@@ -177,10 +182,12 @@ export class Grants {
         const entry = await this.#loadWithin(store, sale.id, WAITING_SUBJECT)
         await saveWithin(store, encodeWaitingGrant(entry, { prices: unlisted, sale }))
       }
+
       if (purchase.grants.length === 0 && !purchase.trial) return { kind: 'paid', account: '', purchase }
       const account = await this.#findAccount(buyer, db)
       if (!account)
         throw new Error('grants.getAccount found no account for a payment. Its credits are granted once it finds one.')
+
       const existing = await ledger.findGrant(account, purchase.id)
       return { kind: 'paid', account, purchase: existing ? withExistingGrant(purchase, existing) : purchase }
     })
@@ -192,6 +199,7 @@ export class Grants {
       if (!transaction) throw new Error('grants needs a journal with transactions. This is a bug.')
       const { client, store } = transaction
       const ledger = this.#settings.ledger.within(client)
+
       const entries = new Map<string, JournalEntry>()
       const loaded = new Map<string, Tally>()
       const loadTally = async (payment: string): Promise<Tally> => {
@@ -203,6 +211,7 @@ export class Grants {
         loaded.set(payment, { ...stored, granted })
         return { ...stored, granted }
       }
+
       const { tallies, calls } = applyGrantEvent(loaded, await describe({ db, store, ledger, loadTally }))
       for (const [payment, entry] of entries)
         await saveWithin(store, encodeRecord(entry, { tally: toJson(tallies.get(payment) ?? EMPTY_TALLY) }))
@@ -222,6 +231,7 @@ export class Grants {
    */
   async #mayHaveAccount(buyer: Buyer): Promise<boolean> {
     const find = async (db: unknown): Promise<boolean> => Boolean(await this.#findAccount(buyer, db))
+
     try {
       if (this.#ormAdapter) return await runOrmTransaction(this.#ormAdapter, find)
       const hasAccount = await this.#records.store.transaction?.(async (db) => {

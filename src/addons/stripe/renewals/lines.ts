@@ -37,10 +37,12 @@ export class LineClassifier {
   async classify(reader: Reader, { lines, subscription }: Invoice): Promise<ListedLine[]> {
     const listed: ListedLine[] = []
     let plan: JsonValue | undefined
+
     for (const line of lines.filter(({ price }) => this.#credits.has(price))) {
       const price = await this.#getPrice(reader, line.price)
       const recurring = getField(price, 'recurring')
       const credits = Number(this.#credits.get(line.price)) * line.quantity
+
       if (!recurring) listed.push({ ...line, kind: 'one-time', credits })
       else if (!line.isProration) {
         // A tiered price has a line for each tier, and one of quantity 0 for each flat fee. So paid units can cost 0.
@@ -59,6 +61,7 @@ export class LineClassifier {
         else listed.push({ ...line, kind: 'period', credits: Math.floor(share) })
       }
     }
+
     return listed
   }
 
@@ -77,10 +80,12 @@ export class LineClassifier {
       const minQuantity = getString(transform, 'round') === 'down' ? Number(getField(transform, 'divide_by')) : 1
       return quantity >= minQuantity && hasAmount(price, 'unit_amount')
     }
+
     const id = getString(price, 'id')
     const response = await this.#stripe.get(account, `${PRICES_PATH}/${encodeURIComponent(id)}?expand[]=tiers`)
     const found = response.kind === 'http' ? getField(parseReceived(response.body), 'tiers') : undefined
     if (!Array.isArray(found)) throw new UnclearReadError(id)
+
     const tiers = found as JsonValue[]
     const last = tiers.findIndex((tier) => quantity <= Number(getField(tier, 'up_to') ?? Infinity))
     const used = tiers.slice(getString(price, 'tiers_mode') === 'volume' ? last : 0, last + 1)

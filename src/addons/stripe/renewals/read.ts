@@ -89,10 +89,12 @@ export class Reader {
   async findPlan(id: string): Promise<Plan | undefined> {
     const json = await this.find(SUBSCRIPTIONS_PATH, id)
     if (json === undefined) return undefined
+
     const items = getWholeList(json, 'items') ?? (await this.list('v1/subscription_items', { subscription: id }))
     // Periods belong to items (https://docs.stripe.com/changelog/basil/2025-03-31/deprecate-subscription-current-period-start-and-end).
     const periodEndMs = Math.min(...items.map((item) => requireNumber(item, 'current_period_end') * 1000))
     const endsWithPeriod = getField(json, 'cancel_at_period_end') === true
+
     return {
       ...parseOwned(json, getField(json, 'metadata')),
       status: getString(json, 'status'),
@@ -121,11 +123,13 @@ export class Reader {
     const details = getField(getField(json, 'parent'), 'subscription_details')
     const subscription = getId(details, 'subscription')
     if (subscription === undefined) return undefined
+
     // The invoice's copy of the subscription's metadata may be null (https://docs.stripe.com/api/invoices/object).
     const metadata =
       getField(details, 'metadata') ?? getField(await this.find(SUBSCRIPTIONS_PATH, subscription), 'metadata')
     // An invoice embeds only its first lines (https://docs.stripe.com/api/invoice-line-item/retrieve).
     const lines = getWholeList(json, 'lines') ?? (await this.list(`${INVOICES_PATH}/${encodeURIComponent(id)}/lines`))
+
     return {
       ...parseOwned(json, metadata),
       subscription,
@@ -200,6 +204,7 @@ function parseLine(json: JsonValue): Line {
   const details = getField(parent, 'subscription_item_details') ?? getField(parent, 'invoice_item_details')
   const credited = getField(getField(details, 'proration_details'), 'credited_items')
   const [invoice, lines] = [getId(credited, 'invoice'), getField(credited, 'invoice_line_items')]
+
   return {
     id: getString(json, 'id'),
     price: getId(getField(getField(json, 'pricing'), 'price_details'), 'price') ?? '',

@@ -112,9 +112,11 @@ export function encodeTracked(entry: JournalEntry, tracked: Tracked, nowMs: numb
     expected: { tracked: toJson({ ...tracked, payload: due.length > 0 ? payload : undefined }) },
   }
   const receipt = { id: entry.operationId, reply: {} }
+
   // With `processing`, the previous release would raise `still-processing` for every subscription older than three weeks.
   if (isStale || due.length > 0)
     return { ...base, claim: entry.claim, state: 'accepted', receipt, progress: 'requires_action', nextAction: null }
+
   const final = { ...base, claim: null, settledAtMs: nowMs }
   return status === '' ? { ...final, state: 'canceled', by: 'caller' } : { ...final, state: 'succeeded', receipt }
 }
