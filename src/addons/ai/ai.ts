@@ -63,6 +63,7 @@ export function creditsMiddleware(options: CreditsMiddlewareOptions): LanguageMo
   mustBe(typeof account === 'string', 'account', 'a string')
   mustBe(waitUntil === undefined || typeof waitUntil === 'function', 'waitUntil', 'a function')
   mustBe(typeof onError === 'function', 'onError', 'a function')
+
   assertKnownOptions(price, ['input', 'output', 'cacheRead', 'cacheWrite'], 'price.')
   const { input, output, cacheRead = 0, cacheWrite = 0 } = price
   for (const [name, value] of Object.entries({ input, output, cacheRead, cacheWrite }))
@@ -77,6 +78,7 @@ export function creditsMiddleware(options: CreditsMiddlewareOptions): LanguageMo
   ) {
     // Older models report usage in another shape, so every call would cost only the estimate.
     mustBe(!['v1', 'v2'].includes(model.specificationVersion), 'model', 'a model for version 6 or later of the AI SDK')
+
     const inputTokens = estimateInputTokens(params)
     const { hold, maxOutputTokens } = await holdCredits(
       { credits, account, price, minOutputTokens },
@@ -88,11 +90,13 @@ export function creditsMiddleware(options: CreditsMiddlewareOptions): LanguageMo
         signal: params.abortSignal,
       },
     )
+
     const call = startCall(hold, inputTokens, { price, waitUntil, onError })
     if (params.abortSignal?.aborted) {
       await call.release()
       throw params.abortSignal.reason
     }
+
     try {
       return { call, result: await send(maxOutputTokens === undefined ? params : { ...params, maxOutputTokens }) }
     } catch (error) {
@@ -112,6 +116,7 @@ export function creditsMiddleware(options: CreditsMiddlewareOptions): LanguageMo
         if ('text' in part) call.addOutput(part.text)
         if (part.type === 'tool-call') call.addOutput(part.input)
       }
+
       await call.settle(result)
       return result
     },

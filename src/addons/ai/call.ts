@@ -46,17 +46,20 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
       onFailedAttempt: ({ error }) => callListener(onError, error),
     }).catch(() => {})
   })
+
   try {
     waitUntil?.(ended)
   } catch (error) {
     callListener(onError, error)
   }
+
   let waiting: Promise<void> | undefined
   const end = (write: () => Promise<unknown>): Promise<void> => {
     endWith(write)
     waiting ??= raceTimeout(ended, MAX_WAIT_MS)
     return waiting
   }
+
   return {
     addOutput(text) {
       estimate.output += estimateTokens(text)
@@ -102,6 +105,7 @@ export function billStream(
         if (text) call.addOutput(text)
         hasOutput ||= Boolean(text)
         hasError ||= part.type === 'error'
+
         // Settle first, so that the next step and `onFinish` see the true balance.
         if (part.type === 'finish') await end({ ...part, isCutOff: isCutOff(part) })
         lastWrite = writer.write(part).catch(() => {})
@@ -114,6 +118,7 @@ export function billStream(
       await lastWrite
     }
   }
+
   pump()
     .then(() => writer.close())
     .catch((error: unknown) => writer.abort(error))

@@ -83,12 +83,15 @@ export function priceCall(price: TokenPrice, estimate: { input: number; output: 
   // Adapters also report 0 for missing usage. But a step that only hands over tool calls may really use no tokens, as
   // when code that runs at Anthropic calls a tool.
   const isRealZero = (tokens: number | undefined): boolean => tokens === 0 && reason === 'tool-calls'
+
   const reportedOutput = countOutputTokens(finish)
   const isComplete = !finish?.isCutOff && (readCount(outputTokens?.total) > 0 || isRealZero(outputTokens?.total))
   const output = isComplete ? reportedOutput : Math.max(reportedOutput, estimate.output)
+
   const cacheRead = readCount(inputTokens?.cacheRead)
   const cacheWrite = readCount(inputTokens?.cacheWrite)
   const input = Math.max(readCount(inputTokens?.total) - cacheRead - cacheWrite, 0) || readCount(inputTokens?.noCache)
+
   if (input + cacheRead + cacheWrite > 0 || isRealZero(inputTokens?.total))
     return priceTokens(price, { input, output, cacheRead, cacheWrite })
   if (finish && !finish.isCutOff && reason !== 'error') return priceTokens(price, { input: estimate.input, output })

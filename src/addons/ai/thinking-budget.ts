@@ -31,9 +31,11 @@ const KEEPS_LIMIT = /\.(?:chat|responses|generative-ai)$/
 export function readThinkingBudget({ providerOptions }: CallParams, provider: string): ThinkingBudget {
   const above: unknown[] = []
   const within: unknown[] = []
+
   for (const [name, options] of Object.entries<ThinkingOptions | undefined>(providerOptions ?? {})) {
     // Applications often pass the same options to all their models.
     if (KEEPS_LIMIT.test(provider) && !provider.replaceAll('.', '').includes(name.toLowerCase())) continue
+
     const thinking = options?.reasoningConfig ?? options?.thinking
     if (thinking?.type === 'enabled') {
       // The adapters for Anthropic and Bedrock send the sum of the limit and the budget:
@@ -41,9 +43,11 @@ export function readThinkingBudget({ providerOptions }: CallParams, provider: st
       if (KEEPS_LIMIT.test(provider)) within.push(thinking.budgetTokens)
       else above.push(thinking.budgetTokens ?? DEFAULT_BUDGET_TOKENS)
     }
+
     within.push(options?.thinkingConfig?.thinkingBudget, options?.thinking?.tokenBudget)
     // Unverified whether Alibaba's limit covers its budget, so assume the case that could overdraw.
     if (options?.enableThinking !== false) above.push(options?.thinkingBudget)
   }
+
   return { aboveLimit: Math.max(0, ...above.map(readCount)), withinLimit: Math.max(0, ...within.map(readCount)) }
 }
