@@ -215,14 +215,17 @@ export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credit
   const names = readTableNames(options)
   const ormAdapter = readOrmAdapter(options.ormAdapter)
   if (ormAdapter && names.isDefaultSchema) warnOnce(pool, describeDefaultSchema({ subject: 'ledger' }))
+
   const ledger = new Ledger(pool, names)
   const withoutAdapter = createCalls(ledger, undefined, onError)
+
   const within = (db: PostgresClient): TransactionLedger => {
     const find = async (account: string, operationId: string, toKey: typeof toGrantKey) =>
       await validate(() => {
         const key = toKey(readId(operationId, 'operationId'))
         return ledger.findOperation(readId(account, 'account'), key, createTransactionQuery(db))
       })
+
     return {
       grant: (account, amount, given) => withoutAdapter.grant(account, amount, { ...given, db }),
       revoke: (account, given) => withoutAdapter.revoke(account, { ...given, db }),
@@ -231,6 +234,7 @@ export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credit
       findDebit: (account, operationId) => find(account, operationId, toDebitKey),
     }
   }
+
   return attachLedgerInternals(createCalls(ledger, ormAdapter, onError), { pool, ledger, within })
 }
 
@@ -244,6 +248,7 @@ function createCalls(
     mustBe(typeof client?.query === 'function', 'db', "a client of pg. For an ORM's transaction, set ormAdapter")
     return createTransactionQuery(client)
   }
+
   /** Validates what all calls share, and runs the call that `readCall` builds from it. */
   const run = async <C extends Call>(
     account: string,
@@ -260,6 +265,7 @@ function createCalls(
       })
       return ledger.run(readId(account, 'account'), call, db === undefined ? undefined : readTransaction(db))
     })
+
   const endHold = async (kind: 'settle' | 'release', holdId: string, cost: number): Promise<HoldEnd> =>
     await validate(() => {
       const { account, ...name } = parseHoldId(holdId)
@@ -282,6 +288,7 @@ function createCalls(
         timeoutMs = Math.ceil(readMs(given.timeoutMs, 'timeoutMs', DEFAULT_TIMEOUT_MS, 1, 30 * DAY_MS))
         return { kind: 'hold', ...shared, max: readCredits(max, 'max'), timeoutMs }
       })
+
       if (result.status === 'held')
         return createHold(ledger, {
           ...result,
@@ -291,6 +298,7 @@ function createCalls(
           timeoutMs,
           onError,
         })
+
       // Not enumerable, so that the result stays plain data.
       return Object.defineProperty(result, Symbol.asyncDispose, { value: async () => {} }) as HoldResult
     },

@@ -93,11 +93,13 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     const effect = 'This call took no credits. Unless a valid cost follows, close() charges the whole hold.'
     lastCost = validate(() => readCredits(cost, 'cost'), effect)
   }
+
   const finish = async (kind: typeof ending): Promise<HoldEnd> => {
     ending = kind
     end = await ledger.run(account, { kind, operationId, nr, cost: kind === 'release' ? 0 : lastCost })
     return end
   }
+
   const writeReports = async (): Promise<void> => {
     isReporting = true
     while (hasNewReport) {
@@ -108,11 +110,13 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     }
     isReporting = false
   }
+
   const queueReport = (): void => {
     reportedAtMs = performance.now()
     hasNewReport = true
     if (!isReporting) void writeReports()
   }
+
   const keepAlive = (): (() => void) => {
     // Renews after a third of the timeout, so that the hold survives one failed write.
     const schedule = () => startBackgroundTimer(renew, Math.max(0, reportedAtMs + timeoutMs / 3 - performance.now()))
@@ -155,5 +159,6 @@ export function createHold(ledger: Ledger, settings: HoldSettings): Hold {
     },
     [Symbol.asyncDispose]: async () => void (await hold.close()),
   }
+
   return hold
 }

@@ -72,8 +72,10 @@ export class Ledger {
     this.#names = names
     this.#tables = tables
     this.#scheduler = scheduler
+
     this.#connections = new Connections(pool, () => this.#prepare())
     this.#connections.listen()
+
     this.#onPool = {
       open: () => this.#connections.open(),
       read: (read) => scheduler.runBatched(tables.reads, read),
@@ -155,9 +157,11 @@ export class Ledger {
     const calls = queued.map(({ call }) => call)
     let conflict: Error | undefined
     let write: Write | undefined
+
     const attempt = async () => {
       const snapshot = await load(access, account, calls)
       if (write && snapshot.version === write.version - 1) throw staleReadError()
+
       const { change, answer } = applyCalls(snapshot, queued)
       if (change.account !== snapshot.account) {
         write = { account, version: snapshot.version + 1, change, id: crypto.randomUUID(), isInDoubt: false }
@@ -170,8 +174,10 @@ export class Ledger {
           throw conflict
         }
       }
+
       answer()
     }
+
     try {
       await pRetry(attempt, {
         ...CONFLICT_BACKOFF,
@@ -288,6 +294,7 @@ function applyCalls(snapshot: Snapshot, queued: readonly QueuedCall[]): { change
   const operations = new Map(snapshot.operations)
   const changed = new Map<string, Operation>()
   const entries: Change['entries'][number][] = []
+
   const answers = queued.map(({ call, resolve, reject }) => {
     try {
       const step = applyCall({ account, operations }, call, snapshot.nowMs)
@@ -299,6 +306,7 @@ function applyCalls(snapshot: Snapshot, queued: readonly QueuedCall[]): { change
       return () => reject(error)
     }
   })
+
   return { change: { account, changed, entries }, answer: () => answers.forEach((answer) => answer()) }
 }
 

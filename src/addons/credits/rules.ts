@@ -120,10 +120,12 @@ function grant(draft: Draft, call: CallOf<'grant'>, nowMs: number): GrantResult 
     if (stored.amount !== amount) throw createConflictError('amount')
     return { ...stored.result, isRepeat: true }
   }
+
   const isExpired = hasExpired(call, nowMs)
   const expired = isExpired ? amount : 0
   if (!isExpired) draft.add([{ grant: operationId, amount, expiresAtMs, nr: draft.account.entryCount + 1 }])
   const balance = draft.record('grant', operationId, call.description)
+
   const result = {
     status: isExpired ? 'expired' : 'granted',
     amount: amount - expired,
@@ -156,15 +158,19 @@ function revoke(draft: Draft, call: CallOf<'revoke'>, stored: Operation | undefi
     if (stored.amount !== amount) throw createConflictError('amount')
     return { status: 'revoked', amount: sumLots(stored.taken), balance: stored.balance, isRepeat: true }
   }
+
   const granted = draft.get(toGrantKey(grantId))
   if (granted?.kind !== 'grant')
     throw new NotFoundError(`The account has no such grant. ${NOTHING_CHANGED} Call again once it was granted.`)
+
   const left = granted.expired + sumLots(draft.account.lots.filter((lot) => lot.grant === grantId))
   const total = Math.min(amount ?? left, granted.amount - granted.revoked)
   const expired = Math.min(total, granted.expired)
+
   draft.count(grantId, -expired, total)
   const taken = draft.take(total - expired, grantId)
   const balance = draft.record('revoke', operationId, call.description)
+
   draft.changed.set(toDebitKey(operationId), { kind: 'revoke', grant: grantId, amount, taken, expired, balance })
   return { status: 'revoked', amount: total - expired, balance, isRepeat: false }
 }
@@ -186,20 +192,24 @@ function refund(draft: Draft, call: CallOf<'refund'>, stored: Operation | undefi
 function openHold(draft: Draft, call: CallOf<'hold'>, stored: Operation | undefined, nowMs: number): Results['hold'] {
   const { operationId, max, timeoutMs, description } = call
   if (stored && stored.kind !== 'hold') throw createConflictError('kind')
+
   const holds = stored?.holds ?? []
   const settled = holds.find(({ status }) => status === 'settled')
   if (settled) return { status: 'settled', cost: sumLots(settled.taken) }
   const open = draft.account.holds.find((hold) => hold.operationId === operationId)
   if (open) return { status: 'in-progress', retryAfterMs: open.timesOutAtMs - nowMs }
+
   if (!canAfford(draft, max)) return { status: 'insufficient', balance: draft.balance }
   if (draft.account.holds.length >= MAX_OPEN_HOLDS)
     throw new BackpressureError(
       `The account has ${MAX_OPEN_HOLDS} open holds. ${NOTHING_CHANGED} Call again when one has ended.`,
       MAX_OPEN_HOLDS,
     )
+
   const taken = draft.take(max)
   const opened = { operationId, max, reportedCost: 0, timeoutMs, timesOutAtMs: nowMs + timeoutMs }
   draft.account = { ...draft.account, holds: [...draft.account.holds, opened] }
+
   const entryId = draft.account.entryCount + 1
   const balance = draft.record('hold', operationId, description)
   const hold = { status: 'open', taken, balance, description, entryId } as const

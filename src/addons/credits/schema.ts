@@ -71,11 +71,13 @@ export function buildLedgerMigration(names: TableNames): Migration {
 
 export function buildLedgerStatements(names: TableNames): LedgerStatements {
   const [accounts, operations, entries] = TABLES.map((table) => qualifyName(names, table))
+
   // The empty key stands for the account's own row.
   const read = `SELECT json_build_array(floor(${NOW_MS})::int8, ARRAY(SELECT CASE pair ->> 1
         WHEN '' THEN (SELECT json_build_array(version, state) FROM ${accounts} WHERE account = pair ->> 0)
         ELSE (SELECT state FROM ${operations} WHERE account = pair ->> 0 AND key = pair ->> 1) END
       FROM jsonb_array_elements($1::text::jsonb) WITH ORDINALITY AS wanted(pair, nr) ORDER BY nr))::text AS result`
+
   // If the version differs, ON CONFLICT still locks the row. So in a caller's transaction the second try succeeds.
   // The parameters appear in their order, because an adapter for Knex replaces each with `?`.
   const buildWrite = (condition: string): string => `WITH won AS (
@@ -95,6 +97,7 @@ export function buildLedgerStatements(names: TableNames): LedgerStatements {
           balance int8, "operationId" text, description text, at timestamptz, "writeId" uuid)
         WHERE account = ANY (ARRAY(SELECT account FROM won))
       ) SELECT to_json(ARRAY(SELECT account FROM won))::text AS result`
+
   return { read, write: buildWrite(SETUP_CONDITION), writeInTransaction: buildWrite(HAS_MARK) }
 }
 

@@ -138,8 +138,10 @@ export class Tables {
       sorted.flatMap(({ account, change }) => [...change.changed].map(([key, state]) => ({ account, key, state }))),
       sorted.flatMap(({ account, change, id }) => change.entries.map((entry) => ({ account, writeId: id, ...entry }))),
     ].map((rows) => JSON.stringify(rows))
+
     const resent = new Set(writes.filter(({ isInDoubt }) => isInDoubt))
     for (const write of writes) write.isInDoubt = true
+
     const sending =
       'mark' in guard
         ? query(this.#sql.writeInTransaction, [guard.mark, ...values])
@@ -151,6 +153,7 @@ export class Tables {
         for (const write of writes) write.isInDoubt = resent.has(write)
       throw error
     })
+
     const won = new Set(JSON.parse(String(row?.['result'])) as string[])
     const results: boolean[] = []
     // The version has moved on, so an earlier statement that is still under way can no longer store the write.

@@ -26,12 +26,14 @@ export function trackStream<Chunk>(
   const reader = stream.getReader()
   let isBrokenOff = false
   let hasInvalidCost = false
+
   const breakOff = async (reason: unknown): Promise<void> => {
     isBrokenOff = true
     // Not awaited: canceling one branch of a teed stream resolves only when the other is canceled too.
     reader.cancel(reason).catch(() => {})
     await raceTimeout(endWithRetries(hold.close, onError), MAX_WAIT_MS)
   }
+
   const report = (cost: number): void => {
     try {
       hold.report(cost)
@@ -40,6 +42,7 @@ export function trackStream<Chunk>(
       hasInvalidCost = true
     }
   }
+
   const pull = async (controller: ReadableStreamDefaultController<Chunk>): Promise<void> => {
     try {
       // A silent source is still working, as in a long tool call. If the consumer stops reading, the hold times out.
@@ -55,10 +58,12 @@ export function trackStream<Chunk>(
       await breakOff(error)
       throw error
     }
+
     // Settle before the stream ends, because a serverless host may freeze the process after the response.
     await raceTimeout(endWithRetries(hold.settle, onError), MAX_WAIT_MS)
     if (!isBrokenOff) controller.close()
   }
+
   // Without a buffer, only chunks that the consumer has asked for are billed.
   return new ReadableStream({ pull, cancel: breakOff }, { highWaterMark: 0 })
 }
