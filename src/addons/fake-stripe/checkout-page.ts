@@ -56,6 +56,7 @@ function showResult(sessions: Sessions, id: string): Delivery {
 function showSession(sessions: Sessions, id: string, error?: string): Delivery {
   const { session, cart, terms } = sessions.inspect(id)
   const backLink = renderBackLink(session.cancel_url)
+
   if (session.status === 'expired') {
     return renderPage(
       200,
@@ -72,6 +73,7 @@ function showSession(sessions: Sessions, id: string, error?: string): Delivery {
         ${backLink}`,
     )
   }
+
   const options = CHOICES.filter(({ currency = cart.currency }) => currency === cart.currency).map(
     (choice) => html`<option value="${choice.id}">${choice.label}</option>`,
   )
@@ -98,12 +100,14 @@ function renderCart(cart: Cart): Html {
       <th scope="row">${label}</th>
       <td>${formatMoney(amount, cart.currency)}</td>
     </tr>`
+
   const items = lines.map(({ name, quantity, amount }) =>
     renderRow(quantity > 1 ? `${name} × ${quantity}` : name, amount),
   )
   const extras = Object.entries({ Discount: -discount, Shipping: shipping, Tax: tax })
     .filter(([, amount]) => amount !== 0)
     .map(([label, amount]) => renderRow(label, amount))
+
   return html`<table>
     <tbody>
       ${items}${extras}

@@ -98,6 +98,7 @@ export function checkConfirm(confirm: Confirm, payment_intent: Intent): void {
     const more = { ...(code !== undefined && { code }), ...(param !== undefined && { param }) }
     throw invalid(`${message} See ${page}`, { ...more, payment_intent })
   }
+
   const [wanted, given] = [confirm.intent.setup_future_usage, confirm.elements?.setupFutureUsage ?? null]
   if (confirm.elements && wanted !== null && wanted !== given) {
     // The message is as in https://github.com/woocommerce/woocommerce-gateway-stripe/pull/3904. Its `param` is a guess.
@@ -106,6 +107,7 @@ export function checkConfirm(confirm: Confirm, payment_intent: Intent): void {
       { param: 'confirmation_token', payment_intent },
     )
   }
+
   const { refusal } = confirm.attempt.card
   if (refusal) throw invalid(refusal.message, { ...refusal, payment_intent })
 }

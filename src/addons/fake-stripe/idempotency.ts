@@ -33,12 +33,14 @@ export class IdempotencyKeys {
       this.records.set(slot, fresh)
       return fresh
     }
+
     if (record.parameters !== parameters) {
       const message =
         'Keys for idempotent requests can only be used with the same parameters they were first used with. ' +
         'Try using another key if you meant to execute a different request.'
       throw new ApiError(400, { type: 'idempotency_error', message })
     }
+
     if (record.busy && (--record.busy.attemptsLeft < 0 || nowMs >= record.busy.untilAtMs)) delete record.busy
     if (record.busy) throw record.busy.error
     if (!record.reply) throw keyInUse()

@@ -301,6 +301,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   const charges: Charge[] = []
   const usage: MeterEvent[] = []
   const events = new Events(options)
+
   const payments = new Payments({
     cards: new Map(Object.entries({ ...TEST_CARDS, ...cards })),
     changesCardInAction: options.changesCardInAction ?? false,
@@ -316,6 +317,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       options.onEvent?.(event)
     },
   })
+
   const catalog = {
     prices: new Map(Object.entries(options.prices ?? {})),
     archivedPrices: new Set<string>(),
@@ -324,18 +326,22 @@ export function createStripe(options: StripeOptions = {}): Stripe {
   }
   const subscriptions = new Subscriptions(payments, catalog, options)
   const sessions = new Sessions(payments, subscriptions, catalog, options)
+
   const afterExpiry = <T>(work: () => T): T => {
     sessions.expireOverdue()
     return work()
   }
+
   const refunds = new Refunds(payments, charges, options.refundStatus ?? 'succeeded')
   const meter = new Usage((event) => void usage.push(event))
   const [customers, portal] = [new Customers(payments), new Portal(payments, subscriptions)]
+
   const routes = createRoutes(
     { payments, sessions, subscriptions, catalog, customers, portal, refunds, usage: meter, events },
     nowMs,
   )
   const middleware = new Middleware(routes, clock, faults, new Access(charges, options), options)
+
   const handle = async (request: IncomingRequest): Promise<Delivery> => {
     const url = parseUrl(request)
     sessions.expireOverdue()
@@ -346,6 +352,7 @@ export function createStripe(options: StripeOptions = {}): Stripe {
       middleware.handle(request, url)
     )
   }
+
   return {
     fetch: async (input, init) => fetchFrom(handle, input, init),
     handle,

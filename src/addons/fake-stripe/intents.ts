@@ -182,6 +182,7 @@ export function change(payment: Payment, changes: Partial<Intent>): Step {
 export function completeAction(payment: Payment, says: 'yes' | 'no', atS: number): Step {
   const { card, intent } = payment
   if (intent.status !== 'requires_action') return { payment, events: [] }
+
   const answered = withIntent(payment, { next_action: null })
   if (says === 'yes' && intent.confirmation_method === 'manual') {
     // Nothing is charged until the merchant's backend confirms the intent again:
@@ -190,6 +191,7 @@ export function completeAction(payment: Payment, says: 'yes' | 'no', atS: number
     return { payment: withIntent(checked, { status: 'requires_confirmation' }), events: [] }
   }
   if (says === 'yes') return chargeCard(answered, atS)
+
   // A bank transfer does not expire: https://docs.stripe.com/payments/bank-transfers
   if (card.type === 'customer_balance') return { payment, events: [] }
   if ((card.type ?? 'card') !== 'card') {
@@ -197,6 +199,7 @@ export function completeAction(payment: Payment, says: 'yes' | 'no', atS: number
     const code = `payment_intent_payment_attempt_${isExpired ? 'expired' : 'failed'}`
     return failAttempt(answered, { code, message: 'The customer has not paid.' }, atS)
   }
+
   const message = 'The provided PaymentMethod has failed authentication. Provide a new PaymentMethod to try again.'
   return failAttempt(answered, { code: 'payment_intent_authentication_failure', message }, atS)
 }
@@ -293,6 +296,7 @@ function failAttempt(before: Payment, { code, declineCode, message }: Decline, a
     created: atS,
     type: before.card.type ?? 'card',
   } as const
+
   const payment = withIntent(
     { ...before, declines: before.declines + 1 },
     {
@@ -302,6 +306,7 @@ function failAttempt(before: Payment, { code, declineCode, message }: Decline, a
       last_payment_error: { ...error, payment_method: withRequiredFields(method) },
     },
   )
+
   const last = payment.declines < MAX_DECLINES ? { payment, events: [] } : cancel(payment, null, atS)
   return {
     payment: last.payment,

@@ -78,12 +78,15 @@ export function billLines(
 ): InvoiceLine[] {
   const discountRate = invoice.discount === 0 ? 0 : invoice.discount / sumDiscountable(drafts)
   const lines = drafts.flatMap((draft) => splitDraft(draft).map((part) => ({ ...draft, ...part, draft })))
+
   for (const draft of drafts) {
     const ids = lines.flatMap((line, index) => (line.draft === draft ? [deriveId('il', invoice.id, index)] : []))
     draft.billed = { invoice: invoice.id, lines: ids, discount: sumDiscountable([draft]) * discountRate }
   }
+
   return lines.map(({ kind, item, amount, quantity, period, credited }, index) => {
     const id = deriveId('il', invoice.id, index)
+
     const source = credited?.billed
     const isNamed = namesCreditedItems === 'earlier' ? source?.invoice !== invoice.id : namesCreditedItems === 'always'
     const details = {
@@ -94,6 +97,7 @@ export function billLines(
       },
       subscription: owner.id,
     }
+
     const isInvoiceItem = kind === 'one-time' || (kind === 'proration' && prorationParent === 'invoice_item_details')
     const prefix = kind === 'proration' ? `${credited ? 'Unused' : 'Remaining'} time on ` : ''
     return withRequiredFields({

@@ -72,9 +72,11 @@ export class Middleware {
       body,
       headers: withoutSecrets(headers),
     })
+
     const { front, inside, back } = this.faults.planFor(entry)
     if (front) entry.did = front.name === 'lose-request' ? 'lost' : 'turned-away'
     const reply = front ? this.respond(entry, 200, {}) : await this.serve(entry, url, headers, found, inside)
+
     const fault = front ?? back
     if (fault) entry.faults.push(fault.name)
     const delivery: Delivery =
@@ -98,14 +100,17 @@ export class Middleware {
         const message = `Unrecognized request URL (${entry.method}: ${entry.path}).`
         throw new ApiError(404, { type: 'invalid_request_error', message })
       }
+
       const [route, id] = found
       const params = parseForm(entry.method === 'GET' ? url.search : entry.body)
       checkNames(params, route.names)
+
       const { account = DEFAULT_ACCOUNT, key } = entry
       entry.did = 'busy'
       this.access.checkLimits(route, account, this.clock.nowMs())
       if (this.locksReads && route.method === 'GET' && this.locks.has(JSON.stringify([account, id])))
         throw lockTimeout()
+
       const call = {
         route,
         params,
@@ -126,11 +131,13 @@ export class Middleware {
     const { account, key } = call.caller
     const fault = faultsIn(inside)
     const slot = JSON.stringify([account, key ?? entry.number])
+
     const forgotten = fault('forget-keys')
     if (forgotten) {
       entry.faults.push(forgotten.name)
       this.idempotency.forget(forgotten.all ? undefined : slot)
     }
+
     const sorted = [...new URLSearchParams(entry.body)].map((pair) => JSON.stringify(pair)).sort()
     const parameters = JSON.stringify([entry.method, entry.path, sorted])
     entry.did = 'busy'
@@ -142,11 +149,13 @@ export class Middleware {
         headers: { ...record.headers, 'request-id': formatRequestId(entry), 'idempotent-replayed': 'true' },
       }
     }
+
     const lock = call.route.getLockId && JSON.stringify([account, call.route.getLockId(call.params, call.id)])
     if (lock !== undefined && this.locks.has(lock)) {
       this.idempotency.forget(slot)
       throw lockTimeout()
     }
+
     if (lock !== undefined) this.locks.add(lock)
     try {
       return await this.process(entry, call, record, slot, inside)
@@ -167,6 +176,7 @@ export class Middleware {
     const fault = faultsIn(inside)
     const [slow, crash, conflict] = [fault('delay'), fault('crash'), fault('slow-conflict')]
     for (const applied of [slow, crash, conflict]) if (applied) entry.faults.push(applied.name)
+
     const workMs = slow?.ms ?? this.latencyMs
     if (workMs > 0) await this.clock.sleep(workMs)
     if (crash?.at === 'started') {
@@ -174,6 +184,7 @@ export class Middleware {
       entry.did = 'crashed'
       return 'crashed'
     }
+
     record.reply = this.run(entry, call, inside)
     if (entry.did === 'invalid') this.idempotency.forget(slot)
     if (crash) {
@@ -181,6 +192,7 @@ export class Middleware {
       return 'crashed'
     }
     if (!conflict) return record.reply
+
     const { attempts = Infinity, ms = Infinity, retryAfterSeconds } = conflict
     const error = keyInUse(retryAfterSeconds)
     record.busy = { attemptsLeft: attempts - 1, untilAtMs: this.clock.nowMs() + ms, error }
@@ -192,6 +204,7 @@ export class Middleware {
     const fault = faultsIn(inside)
     const [failure, wrong] = [fault('saved-failure'), fault('wrong-receipt')]
     for (const applied of [failure, wrong]) if (applied) entry.faults.push(applied.name)
+
     const done = (): Reply => {
       try {
         const result = route.run(params, caller, id)
@@ -202,8 +215,10 @@ export class Middleware {
         return this.respondWithError(entry, error)
       }
     }
+
     if (!failure) return done()
     if (failure.afterEffect) done()
+
     entry.did = 'failed'
     const message = 'An unknown error occurred. The outcome of the request is not known.'
     return this.respond(entry, failure.status, { error: { type: 'api_error', message } })
@@ -228,6 +243,7 @@ export class Middleware {
     // Stripe sends `Stripe-Should-Retry` on successful responses too. Where the header is absent, a client decides from
     // the status code whether to retry.
     const isFinal = status < 500 && status !== 409 && status !== 429
+
     return {
       status,
       headers: {

@@ -154,9 +154,11 @@ export class Payments {
         )
       }
     }
+
     const confirmOptions = readConfirmOptions(params)
     const intent = this.validateCreate(() => this.withCard(this.newIntent(params), params))
     this.insert(intent, caller.account, caller)
+
     // `intent` already has this request's card and settings, so the confirm step does not apply them again.
     return confirms
       ? this.runConfirm(
@@ -277,6 +279,7 @@ export class Payments {
     const { givesMandate, isOffSession, failsOnAction, useStripeSdk = isToken } = confirmOptions
     const returnUrl = confirmOptions.returnUrl ?? method.returnUrl
     const { card, customer, hasMandate = false } = method
+
     const attempt: Attempt = {
       card,
       paymentMethod,
@@ -286,10 +289,12 @@ export class Payments {
       useStripeSdk,
       atS: this.nowS(),
     }
+
     // A token carries the mandate that the customer accepted in the browser.
     const isAccepted = givesMandate || (isToken && hasMandate)
     const elements = isToken ? (method.elements ?? (this.options.checksElements ? {} : undefined)) : undefined
     checkConfirm({ intent, attempt, isOffSession, givesMandate: isAccepted, hasMandate, elements }, payment.intent)
+
     if (isAccepted) method.hasMandate = true
     if (customer === undefined) method.used = true
     if (isToken) this.methods.set(paymentMethod, { ...method, used: true })
@@ -394,6 +399,7 @@ export class Payments {
     const currency = checkCurrency(requireString(params, 'currency'))
     requireString(params, 'amount')
     const amount = checkAmount(readInteger(params, 'amount') ?? 0, currency)
+
     const id = this.newId('pi')
     const initial: Intent = {
       id,
@@ -426,6 +432,7 @@ export class Payments {
       statement_descriptor: null,
       status: 'requires_payment_method',
     }
+
     return withSettings(withRequiredFields(initial), params)
   }
 
@@ -441,18 +448,22 @@ export class Payments {
     if (isSet(params, 'payment_method_data')) {
       return this.pickMethod({ payment_method: this.storeMethod('pm', { card: readNewMethod(params) }) }, intent)
     }
+
     const named = readString(params, 'payment_method') ?? intent.payment_method
     const id = token ?? named ?? this.defaults.get(intent.customer ?? '')
     if (id === undefined) {
       throw unexpectedState("You cannot confirm this PaymentIntent because it's missing a payment method.", intent)
     }
+
     const param = token === undefined ? 'payment_method' : 'confirmation_token'
     const test = token === undefined ? this.options.cards.get(id) : undefined
     if (test) return this.pickMethod({ payment_method: this.storeMethod('pm', { card: test }) }, intent)
+
     const method = this.methods.get(id)
     if (!method || id.startsWith('ctoken') !== (token !== undefined)) {
       throw invalid(`No such ${param}: '${id}'`, { code: 'resource_missing', param })
     }
+
     if (method.used && this.payments.get(intent.id)?.payment.checked !== id) {
       if (token !== undefined) throw invalid(`The provided ${param} was previously used.`, { param })
       // Stripe sends neither `code` nor `param` here, as recordings in https://github.com/antiwork/gumroad show.
@@ -465,6 +476,7 @@ export class Payments {
         param,
       })
     }
+
     return { id: token === undefined ? id : this.newId('pm'), method, isToken: token !== undefined }
   }
 
@@ -472,6 +484,7 @@ export class Payments {
     const record = this.getRecord(id)
     const received = payment.intent.amount_received - record.payment.intent.amount_received
     record.payment = payment
+
     const { currency, customer, metadata, latest_charge, payment_method, setup_future_usage } = payment.intent
     if (received > 0 && setup_future_usage !== null && customer !== null && payment_method !== null) {
       this.methods.set(payment_method, { card: payment.card, customer, hasMandate: true })
@@ -480,8 +493,10 @@ export class Payments {
       const charge = { id: latest_charge ?? '', intent: id, amount: received, currency, customer, metadata }
       this.options.onCharge({ ...charge, account: record.account, atMs: this.options.nowMs() })
     }
+
     for (const type of events) this.emit(`payment_intent.${type}`, id, caller)
     record.onChange?.(payment.intent)
+
     // Throw only during an API request. Without a `caller`, an earlier payment has failed asynchronously, and no
     // request is waiting for the error.
     if (error && caller) throw error
@@ -561,6 +576,7 @@ function readConfirmOptions(params: Params): ConfirmOptions {
   if (returnUrl !== undefined && !URL.canParse(returnUrl)) {
     throw malformed('Not a valid URL', { code: 'url_invalid', param: 'return_url' })
   }
+
   const givesMandate = isSet(params, 'mandate_data')
   if (givesMandate) {
     requireFields(params, 'mandate_data', 'customer_acceptance.type')
@@ -568,6 +584,7 @@ function readConfirmOptions(params: Params): ConfirmOptions {
     const who = 'customer_acceptance.online.ip_address customer_acceptance.online.user_agent'
     if (isOnline) requireFields(params, 'mandate_data', who)
   }
+
   const away = readChoice(params, 'off_session', ['true', 'false', 'one_off', 'recurring']) ?? 'false'
   return {
     givesMandate,

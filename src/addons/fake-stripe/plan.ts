@@ -54,13 +54,16 @@ export class Plan {
     const [before, changesInterval] = [this.cart.items, this.changesInterval(items)]
     this.cart = { ...this.cart, items }
     if (prorates) for (const item of resetsAnchor ? before : subtract(before, items)) this.creditUnusedTime(item, atS)
+
     if (resetsAnchor) {
       this.anchorS = atS
       return this.startPeriod(atS)
     }
+
     const whole = findPeriod(this.cart, this.anchorS, changesInterval ? atS : this.period.start)
     if (changesInterval) this.period = { start: atS, end: whole.end }
     if (!prorates || atS === whole.end) return []
+
     const recurringShare = (whole.end - atS) / (whole.end - whole.start)
     const added = { ...this.cart, items: subtract(items, before), recurringShare }
     for (const line of draftLines(added, { start: atS, end: whole.end }, atS)) {

@@ -43,15 +43,18 @@ export class Portal {
   servePage(request: IncomingRequest, url: URL): Delivery | undefined {
     const id = /^\/p\/session\/(\w+)$/.exec(url.pathname)?.[1]
     if (id === undefined) return undefined
+
     const session = this.sessions.get(id)
     if (!session) return renderPage(404, 'Portal not found', html`<p>No such portal session: ${id}</p>`)
     const plans = this.subscriptions.listPlans(session.account, session.customer)
+
     if (request.method === 'POST') {
       const chosen = new URLSearchParams(request.body).get('cancel')
       // After a double click, the subscription is no longer in the list.
       for (const { subscription } of plans) if (subscription.id === chosen) this.subscriptions.cancel(chosen)
       return redirect(url)
     }
+
     const forms = plans.map(({ subscription, cart }) => {
       const rows = calculateTotals(cart).lines.map(
         ({ name, amount }, index) =>
@@ -65,6 +68,7 @@ export class Portal {
         </table>
         <form method="post"><button name="cancel" value="${subscription.id}">Cancel plan</button></form>`
     })
+
     const content = forms.length > 0 ? forms : html`<p>You have no plan.</p>`
     return renderPage(200, 'Your plan', html`${content} ${renderBackLink(session.returnUrl)}`)
   }

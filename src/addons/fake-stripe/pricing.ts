@@ -70,10 +70,12 @@ export function readCart(params: Params, catalog: Catalog, defaultQuantity?: num
   )
   const [first] = items
   if (!first) throw malformed('Missing required param: line_items.', { code: 'parameter_missing', param: 'line_items' })
+
   if ('discounts' in params && 'allow_promotion_codes' in params) {
     const message = 'You may only specify one of these parameters: allow_promotion_codes, discounts.'
     throw malformed(message, { code: 'parameters_exclusive', param: 'allow_promotion_codes' })
   }
+
   // Checkout preselects the first shipping option.
   const shipping = ['shipping_options', '0', 'shipping_rate_data', 'fixed_amount'].reduce(readObject, params)
   return {
@@ -146,17 +148,20 @@ export function readItem(
   const details = { param: `${param}[quantity]` }
   if (isMetered && 'quantity' in item) throw malformed('A metered price takes no quantity.', details)
   if (!isMetered && quantity < 1) throw malformed('Quantity is required, and must be at least 1.', details)
+
   if (id !== undefined) {
     if (archivedPrices.has(id)) {
       throw invalid('The price specified is inactive. This field only accepts active prices.', {
         param: `${param}[price]`,
       })
     }
+
     const price = prices.get(id)
     if (price) return { name: id, ...price, id, quantity }
     const message = `No such price: '${id}'. Add it to the fake Stripe's \`prices\`.`
     throw invalid(message, { code: 'resource_missing', param: `${param}[price]` })
   }
+
   return { ...readPriceData(readObject(item, 'price_data'), `${param}[price_data]`), quantity }
 }
 
@@ -171,8 +176,10 @@ export function readPriceData(data: Params, name: string): CatalogPrice & { read
   const [recurring, tiers] = [readObject(data, 'recurring'), readTiers(data)]
   requireFields({ [name]: data }, name, tiers ? 'currency' : 'currency unit_amount')
   if (product === undefined) requireFields({ [name]: data }, name, 'product_data.name')
+
   const intervalCount = readInteger(recurring, 'interval_count') ?? 1
   if (intervalCount < 1) throw malformed('interval_count must be at least 1.', { param: `${name}[recurring]` })
+
   return {
     product,
     name: product ?? readString(productData, 'name') ?? '',

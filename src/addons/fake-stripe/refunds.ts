@@ -62,15 +62,18 @@ export class Refunds {
     if (asked !== undefined && asked < 1)
       throw malformed('Invalid positive integer', { code: 'parameter_invalid_integer', param: 'amount' })
     const more = { metadata: readMetadata(params), reason: readChoice(params, 'reason', REASONS) ?? null }
+
     const charge = this.findCharge(params, caller?.account)
     if (this.disputes.some((item) => item.charge === charge.id && ['needs_response', 'lost'].includes(item.status)))
       throw invalid(`Charge ${charge.id} is disputed and cannot be refunded.`, { code: 'charge_disputed' })
+
     const left = this.refunds
       .filter((item) => item.charge === charge.id && item.status !== 'failed' && item.status !== 'canceled')
       .reduce((rest, item) => rest - item.amount, charge.amount)
     if (left === 0) throw invalid(`Charge ${charge.id} has already been refunded.`, { code: 'charge_already_refunded' })
     const amount = asked ?? left
     if (amount > left) throw invalid(`Only ${left} of the charge can still be refunded.`, { param: 'amount' })
+
     const refund: Refund = {
       ...this.buildCommonFields('re', charge),
       ...more,

@@ -467,6 +467,7 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
     if (Array.isArray(value)) return value.map((item) => expand(item, path, account))
     const [name, ...rest] = path
     if (name === undefined || typeof value !== 'object' || value === null) return value
+
     const fields: Readonly<Record<string, unknown>> = { ...value }
     let field = fields[name]
     if (name === 'payments' && fields['object'] === 'invoice') {
@@ -482,8 +483,10 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       else if (name === 'subscription') field = subscriptions.find(field)
       else if (name === 'invoice' || name === 'latest_invoice') field = subscriptions.findInvoice(field)
     }
+
     return field === undefined ? value : { ...fields, [name]: expand(field, rest, account) }
   }
+
   return routes.map((route) => ({
     ...route,
     run(params, caller, id) {
@@ -491,6 +494,7 @@ export function createRoutes(resources: Resources, nowMs: () => number): readonl
       if (paths.some((path) => path.length > MAX_EXPAND_DEPTH)) {
         throw malformed(`You cannot expand more than ${MAX_EXPAND_DEPTH} levels of a property.`, { param: 'expand' })
       }
+
       const result = route.run(params, caller, id)
       return paths.reduce<unknown>((value, path) => expand(value, path, caller.account), result) as object
     },

@@ -62,10 +62,12 @@ export function search<T extends Searchable>(
   const operators = parts.filter((_, index) => index % 2 === 1).map((operator) => operator.toLowerCase())
   const isAny = operators.includes('or')
   if (isAny && operators.includes('and')) throw malformed('A query cannot have both AND and OR.', { param: 'query' })
+
   const clauses = parts.filter((_, index) => index % 2 === 0).map((clause) => parseClause(clause, fields))
   const matching = indexed.filter((item) =>
     isAny ? clauses.some((fits) => fits(item)) : clauses.every((fits) => fits(item)),
   )
+
   const limit = readLimit(params)
   const start = readInteger(params, 'page') ?? 0
   const has_more = start + limit < matching.length

@@ -108,6 +108,7 @@ export function buildSession(
   if (uiMode !== 'hosted_page' && uiMode !== 'embedded_page') {
     throw malformed('The fake Stripe supports the ui_modes `hosted_page` and `embedded_page`.', { param: 'ui_mode' })
   }
+
   for (const [param, kind] of [
     ['mode', mode],
     ['ui_mode', uiMode],
@@ -115,12 +116,14 @@ export function buildSession(
     const name = NOT_ALLOWED[kind].find((item) => (params[item] ?? '') !== '')
     if (name !== undefined) throw malformed(`${name} is not allowed with the ${param} \`${kind}\`.`, { param })
   }
+
   const isEmbedded = uiMode === 'embedded_page'
   const returnUrl = readUrl(params, 'return_url')
   if (isEmbedded && (returnUrl === null) !== (readString(params, 'redirect_on_completion') === 'never')) {
     const message = 'Embedded Checkout needs either a return_url or redirect_on_completion=never.'
     throw malformed(message, { param: 'return_url' })
   }
+
   const forGuests = mode === 'subscription' ? 'always' : 'if_required'
   const customer = readString(params, 'customer') ?? null
   const conflict = ['customer_email', 'customer_creation'].find((name) => readString(params, name) !== undefined)
@@ -128,14 +131,17 @@ export function buildSession(
     const message = `You may only specify one of these parameters: customer, ${conflict}.`
     throw malformed(message, { code: 'parameters_exclusive', param: 'customer' })
   }
+
   const expiresAt = readInteger(params, 'expires_at') ?? created + MAX_LIFETIME_S
   if (expiresAt < created + MIN_LIFETIME_S || expiresAt > created + MAX_LIFETIME_S) {
     throw malformed('expires_at must be 30 minutes to 24 hours from now.', { param: 'expires_at' })
   }
+
   const reference = readString(params, 'client_reference_id') ?? null
   if (reference !== null && reference.length > 200) {
     throw malformed('client_reference_id can have up to 200 characters.', { param: 'client_reference_id' })
   }
+
   return withRequiredFields<CheckoutSession>({
     id,
     object: 'checkout.session',
@@ -178,11 +184,13 @@ export function readSubscriptionTerms(params: Params, cart: Cart, nowS: number):
     throw malformed('Mode `subscription` needs a recurring price, and no other mode accepts one.', { param: 'mode' })
   }
   if (interval === undefined) return undefined
+
   const data = readObject(params, 'subscription_data')
   checkNames(data, SUBSCRIPTION_DATA.split(' '), 'subscription_data')
   const [trialDays, trialEndS, anchorS] = ['trial_period_days', 'trial_end', 'billing_cycle_anchor'].map((name) =>
     readInteger(data, name),
   )
+
   const check = (isValid: boolean, name: string, rule: string): void => {
     if (!isValid) throw malformed(`${name} must be ${rule}.`, { param: `subscription_data[${name}]` })
   }
@@ -192,6 +200,7 @@ export function readSubscriptionTerms(params: Params, cart: Cart, nowS: number):
   check((trialEndS ?? Infinity) >= nowS + 2 * DAY_S, 'trial_end', 'at least 48 hours in the future')
   check(share > 0 && share <= 1, 'billing_cycle_anchor', 'in the future, and within the first period')
   check(!hasTrial || anchorS === undefined, 'billing_cycle_anchor', 'left out in a trial')
+
   const isOnlyMetered = !hasTrial && cart.items.every(({ isMetered }) => isMetered)
   const isDeferred = isOnlyMetered || (anchorS !== undefined && readString(data, 'proration_behavior') === 'none')
   const recurringShare = hasTrial || isDeferred ? 0 : share
@@ -219,6 +228,7 @@ export function buildLineItems(session: CheckoutSession, cart: Cart): { readonly
     const [from, to, whole] = [sumFirst(index), sumFirst(index + 1), session.amount_subtotal || 1]
     const spread = (amount: number): number => Math.round((amount * to) / whole) - Math.round((amount * from) / whole)
     const [discount, tax] = [spread(session.total_details.amount_discount), spread(session.total_details.amount_tax)]
+
     return {
       id,
       object: 'item',

@@ -231,20 +231,24 @@ export class Sessions {
       session: record.session,
       intent: this.getIntent(record),
     })
+
     const isOpen = record.session.status === 'open' || (record.session.status === 'expired' && ignoresExpiry)
     const before = this.getIntent(record)?.status
     if (!isOpen || before === 'processing' || before === 'succeeded') return result('closed')
+
     record.ignoresExpiry = ignoresExpiry
     if (before === 'canceled') delete record.intentId
     if (promotionCode !== undefined && !record.session.allow_promotion_codes) {
       throw invalid('This Checkout Session does not allow promotion codes.')
     }
+
     const card = this.payments.resolveCard(method)
     const coupon = promotionCode === undefined ? record.cart.coupon : findCoupon(promotionCode, this.catalog)
     const cart = { ...record.cart, coupon, currency: currency ?? record.cart.currency }
     record.session = { ...record.session, ...calculateAmounts(cart) }
     record.cart = cart
     record.card = card
+
     if (record.session.amount_total === 0) {
       // https://docs.stripe.com/payments/checkout/no-cost-orders
       const { terms } = record
@@ -254,6 +258,7 @@ export class Sessions {
       this.complete(record, terms && !terms.isDeferred ? 'paid' : 'no_payment_required')
       return result('paid')
     }
+
     this.attempt(record, card, isSlow === true)
     const { session, intent } = result('closed')
     if (session.payment_status === 'paid') return result('paid')
@@ -279,6 +284,7 @@ export class Sessions {
   /** Updates a session after its intent has changed. */
   private follow(record: SessionRecord, intent: Intent): void {
     this.subscriptions.follow(intent)
+
     const { status, next_action } = intent
     const { session } = record
     const mayCompleteLate = record.ignoresExpiry || this.options.completesAfterExpiry
@@ -295,6 +301,7 @@ export class Sessions {
       // https://docs.stripe.com/checkout/fulfillment
       if (status === 'succeeded') this.update(record, { payment_status: 'paid' }, 'async_payment_succeeded')
       if (status !== 'requires_payment_method' && status !== 'canceled') return
+
       record.hasFailed = true
       if (this.options.statusAfterAsyncFailure === 'canceled') this.cancelIntent(record)
       this.update(record, {}, 'async_payment_failed')

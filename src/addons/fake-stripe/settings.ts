@@ -38,17 +38,20 @@ export function withSettings(before: Intent, params: Params): Intent {
     const message = `You may only specify one of these parameters: ${allowed}, ${others.join(', ')}.`
     throw malformed(message, { code: 'parameters_exclusive', param: allowed })
   }
+
   const descriptor = readString(params, 'statement_descriptor')
   if (descriptor !== undefined && descriptor.length > 22) {
     // https://docs.stripe.com/get-started/account/statement-descriptors
     throw malformed('A statement descriptor can have up to 22 characters.', { param: 'statement_descriptor' })
   }
+
   const set = <T>(name: string, value: T | undefined, old: T | null): T | null =>
     params[name] === undefined ? old : (value ?? null)
   const text = (name: 'customer' | 'description' | 'receipt_email' | 'statement_descriptor'): string | null =>
     set(name, readString(params, name), before[name])
   const types = (name: 'allowed_payment_method_types' | 'excluded_payment_method_types'): readonly string[] | null =>
     set<readonly string[]>(name, readChoices(params, name, TYPE_NAMES), before[name])
+
   const after: Intent = {
     ...before,
     allowed_payment_method_types: types('allowed_payment_method_types'),

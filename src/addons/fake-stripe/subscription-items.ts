@@ -113,6 +113,7 @@ export function buildItems(
     const { amount, currency, interval, quantity } = item
     const price = { ...buildPrice(item.id, item, created), recurring: { ...buildRecurring(item), interval } }
     const plan = { ...price.recurring, id: price.id, created, currency, product: price.product }
+
     return withRequiredFields({
       id: item.itemId,
       object: 'subscription_item' as const,

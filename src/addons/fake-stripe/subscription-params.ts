@@ -38,10 +38,12 @@ export function readUpdate(params: Params, plan: Plan, catalog: Catalog, payment
   if (oneTime.some(({ interval }) => interval !== undefined)) {
     throw invalid('add_invoice_items accepts only one-time prices.', { param: 'add_invoice_items' })
   }
+
   // Earlier API versions take the type as a string.
   const anchor = params['billing_cycle_anchor'] ?? {}
   const anchorParams = typeof anchor === 'string' ? { type: anchor } : anchor
   const method = readString(params, 'default_payment_method')
+
   return {
     items: readItems(readObject(params, 'items'), plan, catalog, payments),
     proration: readChoice(params, 'proration_behavior', PRORATIONS) ?? 'create_prorations',
@@ -62,15 +64,18 @@ function readItems(entries: Params, { cart }: Plan, catalog: Catalog, payments: 
   for (const index of Object.keys(entries)) {
     const [entry, param] = [readObject(entries, index), `items[${index}]`]
     checkNames(entry, ['deleted', 'id', 'price', 'quantity'], param)
+
     const itemId = readString(entry, 'id') ?? payments.newId('si')
     const before = byId.get(itemId)
     if ('id' in entry && !before) {
       throw invalid(`No such subscription item: '${itemId}'`, { code: 'resource_missing', param: `${param}[id]` })
     }
+
     if (readBoolean(entry, 'deleted')) {
       byId.delete(itemId)
       continue
     }
+
     const id = readString(entry, 'price') ?? before?.id ?? ''
     const keepsPrice = before?.id === id
     const { interval, ...item } = readItem(
@@ -83,6 +88,7 @@ function readItems(entries: Params, { cart }: Plan, catalog: Catalog, payments: 
     if (!interval) throw invalid(`The price ${id} is not recurring.`, { param: `${param}[price]` })
     byId.set(itemId, { ...item, id, interval, itemId })
   }
+
   const items = [...byId.values()]
   if (Object.keys(entries).length === 0) return items
   if (new Set(items.map(({ id }) => id)).size < items.length) {
@@ -91,6 +97,7 @@ function readItems(entries: Params, { cart }: Plan, catalog: Catalog, payments: 
   if (new Set(items.map(formatInterval)).size !== 1) {
     throw malformed('The fake Stripe needs at least one item, and the same interval for all.', { param: 'items' })
   }
+
   // Throws for a price in another currency.
   calculateTotals({ ...cart, items })
   return items

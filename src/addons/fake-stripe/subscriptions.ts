@@ -170,6 +170,7 @@ export class Subscriptions {
       plan,
       subscription: { created },
     } = record
+
     // As at Stripe, the lines of one-time prices come first: https://docs.stripe.com/api/invoices/object
     const oneTime = draftLines(cart, plan.period, created).filter(({ kind }) => kind === 'one-time')
     const lines = [...oneTime, ...plan.startPeriod(created, cart.recurringShare)]
@@ -177,6 +178,7 @@ export class Subscriptions {
       plan.coupon = cart.coupon
       this.createInvoice(record, 'subscription_create', lines, intent?.id)
     }
+
     this.update(record, {}, 'created')
     if (intent) this.follow(intent)
     return record.subscription
@@ -225,6 +227,7 @@ export class Subscriptions {
     const anchor = terms.anchorS ?? trialEnd ?? created
     const plan = new Plan({ ...toRenewal(cart), items: toPlanItems(id, cart) }, anchor, created)
     for (const item of plan.cart.items) this.keepPrice(item.id, item)
+
     const subscription = withRequiredFields<StoredSubscription>({
       id,
       object: 'subscription',
@@ -244,6 +247,7 @@ export class Subscriptions {
       trial_end: trialEnd,
       trial_start: trialEnd === null ? null : created,
     })
+
     const record = { account, card, plan, subscription }
     this.subscriptions.set(id, record)
     return record
@@ -269,12 +273,14 @@ export class Subscriptions {
     const record = this.getSubscription(id, caller.account)
     const { plan, subscription: before } = record
     if (ENDED.includes(before.status)) throw invalid(`The subscription ${id} is ${before.status}, so it cannot change.`)
+
     const { items, proration, cancellation, ...update } = readUpdate(params, plan, this.catalog, this.payments)
     const isTrial = before.status === 'trialing'
     const endsTrial = isTrial && update.endsTrial
     if (isTrial && !endsTrial && update.resetsAnchor) {
       throw invalid('The billing anchor cannot be before the end of the trial. Also set trial_end=now.')
     }
+
     const resetsByItself = this.options.resetsAnchorWithInterval === true && plan.changesInterval(items)
     const lines = plan.change({
       items,
@@ -285,6 +291,7 @@ export class Subscriptions {
     plan.pending.unshift(...update.oneTimeLines)
     plan.coupon = update.coupon
     record.card = update.card ?? record.card
+
     const followsPeriod = cancellation?.followsPeriod ?? before.cancel_at_period_end
     const cancelAt = cancellation ? cancellation.at : before.cancel_at
     record.subscription = {
@@ -297,6 +304,7 @@ export class Subscriptions {
       metadata: params['metadata'] === '' ? {} : withoutEmpty({ ...before.metadata, ...update.metadata }),
       ...(endsTrial && { status: 'active', trial_end: plan.anchorS }),
     }
+
     const isDue = lines.length > 0 || (proration === 'always_invoice' && plan.pending.length > 0)
     const invoice = isDue ? this.createInvoice(record, 'subscription_update', lines) : undefined
     this.update(record, {}, 'updated', caller)
@@ -335,6 +343,7 @@ export class Subscriptions {
   follow({ id, status }: Intent): void {
     const record = this.invoicesByIntent.get(id)
     if (record?.invoice.status !== 'open') return
+
     const { invoice, owner } = record
     if (status === 'succeeded') {
       this.closeInvoice(invoice.id, 'paid')
@@ -342,10 +351,12 @@ export class Subscriptions {
       if (owner.subscription.status === 'past_due') this.update(owner, { status: 'active' }, 'updated')
     } else if (status === 'requires_payment_method' || status === 'canceled') {
       this.payments.publish('invoice.payment_failed', owner.account, invoice)
+
       const isFirst = invoice.billing_reason === 'subscription_create'
       const next = isFirst ? (this.options.afterFailedFirstDebit ?? 'active') : 'past_due'
       const chosen = isFirst ? this.options.invoiceAfterFailedFirstDebit : undefined
       if (chosen ? chosen === 'void' : next !== 'past_due') this.closeInvoice(invoice.id, 'void')
+
       if (next === 'active' || owner.subscription.status === 'canceled') return
       if (next === 'canceled') this.cancel(owner.subscription.id)
       else this.update(owner, { status: next }, 'updated')
@@ -468,26 +479,31 @@ export class Subscriptions {
     const { currency, customer } = subscription
     const limit = this.options.embeddedListLimit ?? (plan.pending.length > 0 ? MAX_EMBEDDED_LINES : Infinity)
     const drafts = [...plan.pending.splice(0), ...periodLines]
+
     // The fake's Checkout charges the whole total, so a first invoice leaves the balance alone.
     const isFirst = reason === 'subscription_create'
     const balance = isFirst ? 0 : (this.balances.get(customer) ?? 0)
     const { discount, ...amounts } = calculateInvoice(drafts, { ...plan.cart, coupon: plan.coupon }, balance)
     plan.coupon = undefined
     if (!isFirst) this.balances.set(customer, amounts.ending_balance)
+
     const params = { amount: String(amounts.amount_due), currency, customer }
     const intentId =
       isFirst || amounts.amount_due === 0
         ? checkoutIntentId
         : this.payments.createForCheckout(params, account, (intent) => this.follow(intent)).id
+
     const [id, created] = [this.payments.newId('in'), this.payments.nowS()]
     const lines = billLines(drafts, { id, discount }, subscription, this.options)
     for (const { item, billed } of drafts) this.keepPrice(getPriceIds(item, String(billed?.lines[0])).price, item)
     const embedded = embedList(`/v1/invoices/${id}/lines`, lines, limit)
     const invoice = buildInvoice({ id, created, lines: embedded, ...amounts }, reason, subscription)
+
     const record = { owner, intentId, lines, invoice }
     this.invoices.set(invoice.id, record)
     if (intentId !== undefined) this.invoicesByIntent.set(intentId, record)
     owner.subscription = { ...owner.subscription, latest_invoice: invoice.id }
+
     for (const type of ['created', 'finalized']) this.payments.publish(`invoice.${type}`, owner.account, invoice)
     if (intentId === undefined) this.closeInvoice(invoice.id, 'paid')
     return record.invoice

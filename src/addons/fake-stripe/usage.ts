@@ -38,6 +38,7 @@ export class Usage {
     if (identifier.length > 100) throw invalid('Invalid string: at most 100 characters', { param: 'identifier' })
     const payload = readMap(params, 'payload')
     if (Object.keys(payload).length === 0) requireString(params, 'payload')
+
     const nowS = Math.floor(nowMs / 1000)
     const timestamp = readInteger(params, 'timestamp') ?? nowS
     if (timestamp < nowS - 35 * 86_400 || timestamp > nowS + 300) {
@@ -45,18 +46,21 @@ export class Usage {
         param: 'timestamp',
       })
     }
+
     const slot = JSON.stringify([account, identifier])
     const seenAtMs = this.seenAtMs.get(slot)
     if (seenAtMs !== undefined && nowMs - seenAtMs < DAY_MS) {
       throw invalid(`An event already exists with identifier ${identifier}.`)
     }
     this.seenAtMs.set(slot, nowMs)
+
     const { stripe_customer_id: customer = '', value = '' } = payload
     const digits = /^-?(\d+)(?:\.(\d+))?$/.exec(value)
     const isCounted = digits !== null && `${digits[1]}${digits[2] ?? ''}`.replace(/^0+/, '').length <= 15
     if (customer !== '' && isCounted) {
       this.onCounted({ identifier, eventName, customer, value: Number(value), account, timestamp })
     }
+
     const event = { object: 'billing.meter_event', created: nowS, event_name: eventName, identifier }
     return { ...event, livemode: false, payload, timestamp }
   }
