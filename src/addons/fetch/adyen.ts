@@ -43,6 +43,7 @@ export function adyenHttpClient(
       else headers.set('authorization', `Basic ${btoa(`${config.username}:${config.password}`)}`)
       if (!headers.has('content-type')) headers.set('content-type', 'application/json')
       if (idempotencyKey) headers.set('idempotency-key', idempotencyKey)
+
       const response = await fetch(params ? `${url}?${String(new URLSearchParams(params))}` : url, {
         method,
         headers,
@@ -52,6 +53,7 @@ export function adyenHttpClient(
       })
       const responseBody = await response.text()
       if (response.ok) return responseBody
+
       const json = parseReceived(responseBody)
       const apiError = isJsonObject(json) ? json : undefined
       const words = apiError?.['message']

@@ -29,9 +29,11 @@ export async function deliverSdkWrite(
   const { calls, deliveries, journal, receiver } = parts
   calls.assertOpen()
   const patience = calls.createBudget(undefined, write.signal)
+
   const name = { kind: SDK_KIND, subject: null, operationId: write.key as OperationId }
   const opening = deliveries.serialize(name, () => openSdkEntry(parts, write))
   const opened = await waitForJournal(journal, opening, patience)
+
   let entry = opened
   if (isDeliverable(opened)) {
     try {
@@ -43,17 +45,21 @@ export async function deliverSdkWrite(
       throw error
     }
   } else journal.emit(entry, { type: 'answered', state: entry.state })
+
   const hint = receiver.explainMissingCredentials(entry) ?? receiver.explainLastAttempt(entry)
   // The SDK is about to report a failure, so cancel the unsent write. Otherwise `start()` would send it later.
   if (entry.state === 'pending')
     entry = await journal.change(entry, (now, nowMs) => advance(now, { kind: 'canceled', by: 'caller' }, nowMs))
   if (isDeliverable(entry)) parts.background.requestScan()
+
   // Compare again: while this call waited, the provider may have rejected the request, and another process may have
   // reused the key with corrected parameters.
   assertSameSdkRequest(parts, entry, write)
+
   if (entry.state === 'unknown' && receiver.findDialect(entry)?.lookUp)
     entry =
       (await raceDeadline(journal.clock, lookUpSdkWrite(parts, entry), patience.deadlineAtMs, write.signal)) ?? entry
+
   await calls.markSeen(entry)
   return { entry, hint }
 }
@@ -62,6 +68,7 @@ async function openSdkEntry(parts: ClientInternals, write: SdkWrite): Promise<Jo
   const { journal } = parts
   const { clock } = journal.store
   if (clock) await journal.step('read', () => clock.look())
+
   const fresh = initEntry(createSdkDraft(parts, write), journal.clock.nowMs())
   let entry = await journal.get(write.key)
   // Insert the entry unless it exists. An entry with the same key but another endpoint belongs to another provider, so
@@ -72,6 +79,7 @@ async function openSdkEntry(parts: ClientInternals, write: SdkWrite): Promise<Jo
     seen = result.found
     entry = seen.find(({ endpoint, key }) => endpoint === fresh.endpoint && key === fresh.key)
   }
+
   entry = await journal.change(entry, (before) => reopenSdkEntry(before, fresh))
   assertSameSdkRequest(parts, entry, write)
   return entry
@@ -81,6 +89,7 @@ function createSdkDraft({ journal, receiver, settings: { dialect } }: ClientInte
   const { key, method, path, contentType, body, frozen, fingerprint, retentionMs = Infinity } = write
   const { longestRequestMs, window } = receiver.getFacts(SDK_KIND)
   const lengthMs = Math.min(window.lengthMs, Math.max(0, retentionMs - window.marginMs))
+
   return {
     ...journal.place,
     endpointNamed: true,
@@ -127,11 +136,13 @@ function reopenSdkEntry(before: JournalEntry, fresh: JournalEntry): JournalEntry
       reason: 'no-clear-reply',
     }
   }
+
   if (before.state !== 'rejected' && before.state !== 'canceled') return before
   // The provider reported this decline with a 2xx status and cached it under the key. Do not reopen the entry: a
   // repeated call gets our stored copy of the decline.
   const rejection = before.state === 'rejected' ? before.rejection : undefined
   if (rejection?.kind === 'declined' && rejection.status < 300 && rejection.reply) return before
+
   const { subject, namedAtMs, attemptsBegun, evidence } = before
   return {
     ...fresh,

@@ -69,12 +69,14 @@ export function createSdkDialect(api: SdkApi): Dialect {
   mustBe(!api.keyHeader !== !api.keyField, 'api.keyHeader', 'set, unless api.keyField is')
   mustBe(keyRetentionMs, 'api.keyRetentionMs', "a number of milliseconds, or 'unpublished'")
   mustBe(api.maxKeyLength >= 1, 'api.maxKeyLength', 'a number of characters')
+
   const isStorable = (name: unknown): boolean => typeof name === 'string' && !/authorization|api-?key/i.test(name)
   mustBe(
     Array.isArray(api.frozen) && api.frozen.every(isStorable),
     'api.frozen',
     'a list of headers without credentials',
   )
+
   return {
     ...standard({ keyRetentionMs, windowMarginMs, keepsRejections: keepsRefusals }),
     name: `sdk:${readName(api.name, 'api.name')}`,
@@ -178,6 +180,7 @@ function createSdkLookUp(api: SdkApi, lookUp: SdkLookUp): DialectLookUp {
       const entry = about as LookedUp & JournalEntry
       // A different request used this key at the provider, so a lookup would find that request's object. Skip it.
       if (entry.state === 'unknown' && entry.reason === 'key-conflict') return undefined
+
       const { key, path, request, window, namedAtMs, lastAmbiguousAtMs } = entry
       const firstAtMs = window.startAtMs ?? namedAtMs
       return lookUp.path({ key, path, body: request.body ?? '', firstAtMs, lastAtMs: lastAmbiguousAtMs ?? firstAtMs })

@@ -94,9 +94,11 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
   const dialect = createSdkDialect(api)
   mustBe(credentials, 'credentials', 'set, because start() needs them after a crash')
   mustBe(typeof storedKeys === 'boolean', 'storedKeys', 'true or false')
+
   const keyHeader = dialect.keyHeader('').name
   const fixed = typeof credentials === 'function' ? undefined : readHeaders(credentials, keyHeader, 'credentials')
   const retry = { ...given.retry, deadlineMs: given.retry?.deadlineMs ?? 25_000 }
+
   const waiting = new Set<PendingSdkCall>()
   const runtime = createRuntime(given.fetch)
   const billing = createClient(
@@ -113,6 +115,7 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
     },
     { ...runtime, transport: captureResponses(runtime.transport, api, keyHeader, waiting) },
   )
+
   const parts = getInternals(billing)
   const { journal, settings } = parts
 
@@ -124,11 +127,13 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
         journal.events.emit({ type: 'passed-through', ...EMPTY_ENTRY_FIELDS, ...write, atMs: journal.clock.nowMs() })
       return await passThrough()
     }
+
     const call = { write, hasSent: false }
     waiting.add(call)
     try {
       validateSdkWrite(api, write, fixed)
       call.write = await withStoredKey(parts, api, write)
+
       const { cancelByKey } = api
       if (write.path === cancelByKey?.path)
         return await sendCancel(parts, call.write.key, cancelByKey.writePath, passThrough)
@@ -142,6 +147,7 @@ export function journaledFetch(options: JournaledFetchOptions): JournaledFetch {
       waiting.delete(call)
     }
   }
+
   return { fetch, billing }
 }
 

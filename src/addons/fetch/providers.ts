@@ -175,6 +175,7 @@ export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {
     errorBody: (kind, message) => ({ error: { type: types[kind] ?? 'api_error', code: `billonce-${kind}`, message } }),
     readPath(path, id, body) {
       if (!/^v1\/[^?]+$/.test(path)) return undefined
+
       // An update, or an action such as `capture`, returns the object whose ID is already in the path. Any other write
       // creates an object, which is at `{path}/{id}` (https://github.com/stripe/openapi).
       const segments = path.split('/')
@@ -187,6 +188,7 @@ export function stripeApi({ baseUrl = 'https://api.stripe.com' }: ApiOptions = {
         // A declined payment also creates an intent, so only `payment_intent.succeeded` proves a payment.
         const isPayment = path === 'v1/payment_intents' && new URLSearchParams(body).get('confirm') === 'true'
         const type = isPayment ? 'payment_intent.succeeded' : STRIPE_EVENTS[path]
+
         // Allow for request latency and clock skew.
         const from = Math.floor((firstAtMs - 5 * MINUTE_MS) / 1000)
         const toSeconds = Math.ceil((lastAtMs + 10 * MINUTE_MS) / 1000)

@@ -51,19 +51,23 @@ export function captureResponses(
     const sent = { ...(init?.headers as Record<string, string>) }
     const key = sent[keyHeader]
     if (key === undefined) return await send(url, init, maySend)
+
     // The client always sets an idempotency key header and a content type. Remove them if the SDK's request had none.
     if (!api.keyHeader) delete sent[keyHeader]
     if (sent['content-type'] === NO_CONTENT_TYPE) delete sent['content-type']
+
     const notifyCalls = (reply?: ResponseText): void => {
       for (const call of waiting) if (call.write.key === key) Object.assign(call, { hasSent: true, reply })
     }
     notifyCalls()
+
     const response = await send(url, { ...init, headers: sent, body: init?.body || null }, maySend)
     // Tolerate invalid UTF-8 in a 4xx body. A decoding error would look like a network error and cause a retry.
     const body = new TextDecoder('utf-8', { fatal: !isClientError(response) }).decode(await readLimitedBody(response))
     const headers = Object.fromEntries([...response.headers].filter(([name]) => !ENCODING_HEADERS.includes(name)))
     const reply = { status: response.status, headers, body }
     notifyCalls(reply)
+
     // The client knows these two headers only by Stripe's names, so copy the provider's values to those names.
     const stripeHeaders = {
       'idempotent-replayed': response.headers.get(api.replayHeader ?? 'idempotent-replayed') ?? '',
@@ -88,13 +92,16 @@ export async function buildSdkResponse(
     new SdkCallError(kind, sentences.join(' ').trim(), { sentByThisCall: hasSent, entry: toEntryGlimpse(entry) })
   const unknownOutcome = (why: string): SdkCallError =>
     failure('unknown', `The outcome is unknown, and ${why}. It is not retried. Look it up at the provider.`)
+
   if (entry.contradiction) throw unknownOutcome('two results contradict each other')
   // Give the SDK any valid 2xx response, even one that reports a decline that the journal cannot treat as final yet.
   if (reply && parseSdkReceipt(api, reply, entry.key)) return toFetchResponse(reply)
+
   // Another process may have made a later attempt. So use the response that we captured only if its status matches the
   // entry's last attempt. An SDK would report a host's 402 as a declined card.
   const last =
     reply && reply.status === entry.attempts.at(-1)?.status && !isHostError(reply) ? toFetchResponse(reply) : undefined
+
   switch (entry.state) {
     case 'succeeded': {
       const { httpStatus, redactedBody, httpBody = redactedBody } = entry.receipt.reply
@@ -108,6 +115,7 @@ export async function buildSdkResponse(
           'done',
           `The request was already processed (${entry.receipt.id}), but its response is not stored.`,
         )
+
       const headers: Record<string, string> = { 'idempotent-replayed': 'true' }
       if (api.replayHeader) headers[api.replayHeader.toLowerCase()] = 'true'
       if (body !== '') headers['content-type'] = 'application/json'
@@ -134,6 +142,7 @@ export async function buildSdkResponse(
     case 'accepted':
       break
   }
+
   const explanation = 'The outcome is not known yet. The request is retried with the same key.'
   throw failure('unknown', explanation, 'Do not repeat it with another key or by hand.', hint)
 }
