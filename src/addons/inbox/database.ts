@@ -70,10 +70,12 @@ export class Database {
       'pool',
       'a Pool of pg, because the inbox is stored in PostgreSQL',
     )
+
     this.#ormAdapter = ormAdapter
     const names = readTableNames(place)
     this.requests = qualifyName(names, 'requests')
     this.events = qualifyName(names, 'events')
+
     this.#connections = new Connections(pool, async () => {
       const untilMs = performance.now() + MAX_TRANSACTION_MS
       const setup = await withLiveClient(pool, untilMs, (client) => setUpDatabase(createQuery(client), pool, names))

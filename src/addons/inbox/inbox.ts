@@ -233,11 +233,13 @@ export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<
   const { pool, onError = (error) => writeLog('error', 'billonce/inbox:', error) } = options
   const database = new Database(pool, options, readOrmAdapter(options.ormAdapter))
   const events = new WebhookQueue(database, onError)
+
   const inbox: Inbox<unknown> = {
     once: async (request, onceOptions, work) =>
       await respondToErrors(async () => await applyOnce(database, request, onceOptions, work, onError), onError),
     events<E>(source: EventSource<E>, work: EventWork<E, unknown>): EventEndpoint<E> {
       events.register(source, work)
+
       const endpoint: EventEndpoint<E> = async (request, { account }) =>
         await respondToErrors(async () => await events.receive(source, request, parseObjectId(account)), onError)
       endpoint.catchUp = async (fetched, catchUpOptions) => {
@@ -249,6 +251,7 @@ export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<
           parseObjectId(catchUpOptions.account),
         )
       }
+
       return endpoint
     },
     start() {
@@ -265,6 +268,7 @@ export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<
         'olderThanMs',
         'at least 40 days, which is 3,456,000,000',
       )
+
       const isOld = (column: string): string => `${column} < now() - ${Number(olderThanMs)} * interval '1 millisecond'`
       const rows = await database.run(`
         WITH gone AS (DELETE FROM ${database.requests} WHERE ${isOld('received_at')} RETURNING 1) SELECT count(*) FROM gone;
@@ -272,6 +276,7 @@ export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<
       return rows.reduce((sum, row) => sum + Number(row['count'] ?? 0), 0)
     },
   }
+
   // The cast is needed because the type of `db` depends on the ORM adapter.
   return inbox as Inbox<TransactionOr<Tx, Transaction>>
 }

@@ -117,6 +117,7 @@ export async function applyOnce(
   onWarning: (warning: Error) => void,
 ): Promise<Response> {
   const parsed = await parseOnceRequest(request, options)
+
   const fromStored = `FROM ${database.requests} WHERE account = ${quoteLiteral(parsed.account)} AND key = ${quoteLiteral(parsed.key)}`
   const lock = quoteLiteral([database.requests, parsed.account, parsed.key].join('\n'))
   // Take the lock first: under READ COMMITTED, the next statement then sees what the previous lock holder stored. For
@@ -127,12 +128,14 @@ export async function applyOnce(
     `SELECT ${fromStored}`,
     'SAVEPOINT billonce_work',
   ]
+
   return await database.handlerTransaction(opening, async ({ rows, db, query }) => {
     if (rows.length > 0) {
       const [stored] = await query(`SELECT path, fields, status, answer, ${HAS_STANDBY} ${fromStored}`)
       if (stored) return { result: replayResponse(stored, parsed), statements: database.buildStandbyWait([stored]) }
       throw new HttpError(409, 'idempotency_key_in_use', 'A request with this key is under way. Send it again later.')
     }
+
     const { key, account, body } = parsed
     const missing = findMissingValue(key)
     if (missing !== undefined)
@@ -141,12 +144,14 @@ export async function applyOnce(
         'idempotency_key_invalid',
         `The Idempotency-Key contains '${missing}': a value is missing, and other requests would have the same key.`,
       )
+
     const part = findSuspiciousPart(key)
     if (part)
       callListener(
         onWarning,
         new Error(`An Idempotency-Key contains '${part}'. It was accepted; check that no value is missing.`),
       )
+
     return buildCommit(
       await work({ body, key, account, operationId: buildOperationId(account, key), db }),
       parsed,
@@ -165,12 +170,14 @@ function buildOperationId(account: string, key: string): string {
 async function parseOnceRequest(request: Request, options: OnceOptions): Promise<ParsedRequest> {
   const account = readName(parseObjectId(options.account), 'account')
   const key = readKeyHeader(request.headers)
+
   const text = findParsedJson(request) ?? (decodeInboxBody(await readInboxBody(request), request.headers) || '{}')
   const body = parseReceived(text)
   if (!isJsonObject(body))
     throw isTooDeep(text)
       ? createTooDeepError()
       : new HttpError(400, 'not-an-object', 'The body must be a JSON object.')
+
   const { pathname, search } = new URL(request.url)
   return {
     account,
@@ -206,9 +213,11 @@ function buildCommit(
   const isDeclined = isDeclinedResult(result)
   const isFields = result === undefined || !(result instanceof Response || Array.isArray(result))
   mustBe(isFields, 'The result of the work', 'an object with the fields of the answer, not a Response or a list')
+
   const status = isDeclined ? 402 : 200
   const text = isDeclined ? errorJson(result.code, result.message) : JSON.stringify({ id: parsed.key, ...result })
   const values = [parsed.account, parsed.key, parsed.path, JSON.stringify(parsed.fields), String(status), text]
+
   return {
     // The header tells a client that the decline holds for every request with this key, so that a new key is safe.
     result: jsonResponse(status, text, isDeclined ? { 'idempotent-stored': 'true' } : {}),

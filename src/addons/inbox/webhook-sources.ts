@@ -39,11 +39,13 @@ export function stripeEvents<E = JsonObject>(options: {
   const { only } = options
   const isList = Array.isArray(only) && only.length > 0 && only.every((type) => /^[\w.[\]]+$/.test(type))
   mustBe(only === undefined || isList, 'only', "a list of event types without wildcards, such as ['invoice.paid']")
+
   const source: FilteringSource<E> = {
     name: 'stripe',
     async read({ headers, text, explain }) {
       const fault = await checkStripeSignature(text, headers.get('stripe-signature'), secrets, Date.now())
       if (fault) return rejectWebhook(explain, fault.why ?? describeMismatch('secret'))
+
       const json = parseWebhookJson(text)
       const isDropped = only && isJsonObject(json) && !only.some((type) => type === json['type'])
       return isDropped ? [] : extractEvents(json, 'id')
@@ -55,6 +57,7 @@ export function stripeEvents<E = JsonObject>(options: {
       return isStripeEvent && !only.includes(event['type'])
     },
   }
+
   return source
 }
 
@@ -81,6 +84,7 @@ export function standardWebhooks<E = JsonObject>(options: {
   // a secret can look like a standard one, so try both keys (https://github.com/polarsource/polar/pull/14102).
   if (/^(whsec|polar_whs)_[\w-]{16,}$/.test(secret)) keys.push(new TextEncoder().encode(secret))
   mustBe(keys.length > 0, 'secret', words)
+
   return {
     name: options.name,
     // An `id` in the body need not be the one in the header, and a wrong guess would handle every event twice.
@@ -92,12 +96,14 @@ export function standardWebhooks<E = JsonObject>(options: {
       const valueOf = (name: string): string => headers.get(`webhook-${name}`) ?? headers.get(`svix-${name}`) ?? ''
       const [id, time] = [valueOf('id'), valueOf('timestamp')]
       if (!/^\d{1,12}$/.test(time)) return rejectWebhook(explain, describeMissingHeader('webhook-timestamp'))
+
       const signed = prependText(`${id}.${time}.`, bytes)
       // During secret rotation, the header has one signature for each secret.
       const signatures = valueOf('signature')
         .split(' ')
         .filter((signature) => signature.startsWith('v1,'))
       if (signatures.length === 0) return rejectWebhook(explain, describeMissingHeader('webhook-signature'))
+
       const imported = await Promise.all(
         keys.map((key) => crypto.subtle.importKey('raw', key, HMAC, false, ['verify'])),
       )
@@ -105,6 +111,7 @@ export function standardWebhooks<E = JsonObject>(options: {
         signatures.map((signature) => crypto.subtle.verify(HMAC, key, decodeBase64(signature.slice(3)), signed)),
       )
       if (!(await Promise.all(checks)).includes(true)) return rejectWebhook(explain, describeMismatch('secret'))
+
       const why = checkSignatureAge(Date.now() - Number(time) * 1000)
       return why ? rejectWebhook(explain, why) : [{ id, event: (parseWebhookJson(text) ?? text) as E }]
     },
@@ -122,6 +129,7 @@ export function standardWebhooks<E = JsonObject>(options: {
 export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }): EventSource<E> {
   const spki = decodeBase64(options.publicKey)
   mustBe(spki.length > 0, 'publicKey', 'the verification key of SendGrid, in base64')
+
   return {
     name: 'sendgrid',
     getEventId: (event) => (isJsonObject(event) ? event['sg_event_id'] : undefined),
@@ -129,6 +137,7 @@ export function sendgrid<E = JsonObject>(options: { readonly publicKey: string }
       const valueOf = (name: string): string => headers.get(`x-twilio-email-event-webhook-${name}`) ?? ''
       const missing = ['signature', 'timestamp'].find((name) => !valueOf(name))
       if (missing) return rejectWebhook(explain, describeMissingHeader(`x-twilio-email-event-webhook-${missing}`))
+
       const key = await crypto.subtle.importKey('spki', spki, ECDSA, false, ['verify'])
       const signature = convertDerSignature(decodeBase64(valueOf('signature')))
       const isRight = await crypto.subtle.verify(ECDSA, key, signature, prependText(valueOf('timestamp'), bytes))
@@ -157,6 +166,7 @@ export function microsoftGraph<E = JsonObject>(options: {
   const words = 'the secret of the subscription, or a list of them'
   const secrets = [options.clientState].flat().map((secret) => readSecret(secret, 'clientState', /./, words))
   mustBe(secrets.length > 0, 'clientState', words)
+
   let digests: ReadonlySet<string> | undefined
   return {
     name: 'microsoft-graph',
@@ -164,9 +174,11 @@ export function microsoftGraph<E = JsonObject>(options: {
       const token = url.searchParams.get('validationToken')
       if (token !== null)
         return new Response(token, { headers: { 'content-type': 'text/plain', 'x-content-type-options': 'nosniff' } })
+
       const body = parseWebhookJson(text)
       if (!isJsonObject(body) || !Array.isArray(body['value']))
         return rejectWebhook(explain, 'The body has no list of notifications in `value`.')
+
       const all = body['value'] as readonly JsonValue[]
       digests ??= new Set(await Promise.all(secrets.map(hashSecret)))
       const right: JsonObject[] = []
@@ -177,12 +189,14 @@ export function microsoftGraph<E = JsonObject>(options: {
             : ''
         if (state !== '' && digests.has(await hashSecret(state))) right.push(notification as JsonObject)
       }
+
       if (right.length === 0)
         return rejectWebhook(explain, 'No notification has a known `clientState`. Pass the one of your subscription.')
       if (right.length < all.length)
         leaveOut?.(
           `${all.length - right.length} of ${all.length} notifications of Microsoft Graph have an unknown clientState, and were left out. If the subscription is yours, add its secret to clientState.`,
         )
+
       const { validationTokens } = body
       return right.map((notification) => {
         // Graph may omit the ID. Use a random one then: duplicates are not detected, but no notification is lost.

@@ -141,6 +141,7 @@ export class WebhookQueue {
     readName(account, 'account')
     const bytes = await readInboxBody(request)
     const { headers, url } = request
+
     let why = `The source ${source.name} rejected this webhook. Check its secret.`
     let status = 200
     const delivery = {
@@ -157,6 +158,7 @@ export class WebhookQueue {
         return decodeInboxBody(bytes, headers)
       },
     }
+
     const read = await this.#read(source, delivery)
     if (read instanceof Response) return read
     if (!read) {
@@ -165,8 +167,10 @@ export class WebhookQueue {
       this.#onError(refusal)
       throw refusal
     }
+
     const { rows, unnamed, faults } = await buildEventRows(read, bytes)
     await this.#store(source.name, account, rows)
+
     const total = `of ${read.length} events of ${source.name}`
     if (unnamed.length > 0)
       this.#onError(
@@ -175,6 +179,7 @@ export class WebhookQueue {
           { cause: unnamed[0] },
         ),
       )
+
     if (faults.length === 0) return jsonResponse(status, '{"received":true}')
     if (faults.every((fault) => fault instanceof RangeError)) {
       this.#onError(
@@ -184,6 +189,7 @@ export class WebhookQueue {
       )
       throw createTooDeepError()
     }
+
     // A 500 makes the sender retry, so the event is not lost if the user fixes `read` in time.
     throw new HttpError(
       500,
@@ -205,12 +211,14 @@ export class WebhookQueue {
       'events',
       'an iterable or async iterable. Pass stripe.events.list(…) without `await`, so that every page is read',
     )
+
     const page: string[] = []
     let [added, skipped] = [0, 0]
     let cause: unknown
     const storePage = async (): Promise<void> => {
       added += await this.#store(source.name, account, page.splice(0))
     }
+
     try {
       for await (const event of events) {
         if (source[IS_UNWANTED]?.(event)) continue
@@ -227,6 +235,7 @@ export class WebhookQueue {
     } finally {
       await storePage()
     }
+
     if (skipped === 0) return added
     const why = cause instanceof Error ? cause.message : String(cause)
     throw new InvalidInputError(
@@ -241,12 +250,14 @@ export class WebhookQueue {
    */
   async #store(source: string, account: string, rows: readonly string[]): Promise<number> {
     if (rows.length === 0) return 0
+
     const database = this.#database
     const values = rows.map((row) => `(${quoteLiteral(source)}, ${quoteLiteral(account)}, ${row})`)
     const insert = `WITH stored AS (
         INSERT INTO ${database.events} (source, account, id, event, error, next_at) VALUES ${values.join(', ')}
         ON CONFLICT (source, account, id) DO NOTHING RETURNING 1)
       SELECT (SELECT count(*) FROM stored) AS added, ${HAS_STANDBY}`
+
     for (let tries = 1; ; tries += 1) {
       try {
         const added = await database.transaction([insert], ({ rows: found }) => {
@@ -368,16 +379,19 @@ export class WebhookQueue {
   async #claim(): Promise<ResultRow | undefined> {
     const { events } = this.#database
     if (this.#handlers.size === 0) return undefined
+
     const { hasIndexBySource } = await this.#database.open()
     const sources = [...this.#handlers.keys()].map(quoteLiteral)
     // Rotate the sources, so that a burst from one does not starve the others.
     sources.push(...sources.splice(0, this.#claimCount++ % sources.length))
+
     const selectFirst = (names: string, order: string): string =>
       `(SELECT nr FROM ${events} WHERE done_at IS NULL AND next_at <= now() AND source = ANY(ARRAY[${names}])
         ORDER BY ${order} LIMIT 1 FOR UPDATE SKIP LOCKED)`
     const next = hasIndexBySource
       ? `coalesce(${sources.map((name) => selectFirst(name, 'source, next_at')).join(', ')})`
       : selectFirst(sources.join(', '), 'next_at')
+
     // With stale statistics after a burst of events, PostgreSQL expects few due rows and sorts them all. Disabling
     // sorts forces it to use the index.
     const [row] = await this.#database.run(
@@ -393,6 +407,7 @@ export class WebhookQueue {
     const [nr, source, account, id] = ['nr', 'source', 'account', 'id'].map((name) =>
       String(claimed[name]),
     ) as EventColumns
+
     // The advisory lock is held while the handler runs, so a second worker skips the event. `FOR UPDATE` has no
     // `SKIP LOCKED`, because another worker's `#claim` may hold the row lock briefly, and we must wait for that.
     const isOurs = `pg_try_advisory_xact_lock(hashtextextended(${quoteLiteral(`${events}\n${nr}`)}, 0))`
@@ -400,11 +415,14 @@ export class WebhookQueue {
       `SELECT event FROM ${events} WHERE nr = ${nr} AND ${IS_OPEN} AND ${isOurs} FOR UPDATE`,
       'SAVEPOINT billonce_work',
     ]
+
     try {
       await this.#database.handlerTransaction(opening, async ({ rows: [row], db }) => {
         if (!row) return { result: undefined, statements: [] }
+
         const event: unknown = JSON.parse(String(row['event']))
         await this.#handlers.get(source)?.({ id, account, event, db })
+
         const done = `UPDATE ${events} SET done_at = now(), error = NULL WHERE nr = ${nr}`
         // Detects a handler that committed or rolled back the transaction itself: RELEASE then fails.
         return { result: undefined, statements: ['RELEASE SAVEPOINT billonce_work', done] }
@@ -442,6 +460,7 @@ interface EventRows {
 async function buildEventRows(events: readonly ReceivedEvent<unknown>[], message: Bytes): Promise<EventRows> {
   const { rows, unnamed, faults }: EventRows = { rows: [], unnamed: [], faults: [] }
   let digest: string | undefined
+
   for (const [index, { id, event }] of events.entries()) {
     let text: string
     try {
@@ -450,6 +469,7 @@ async function buildEventRows(events: readonly ReceivedEvent<unknown>[], message
       faults.push(error)
       continue
     }
+
     try {
       rows.push(buildEventRow(id, text))
     } catch (error) {
@@ -458,6 +478,7 @@ async function buildEventRows(events: readonly ReceivedEvent<unknown>[], message
       rows.push(`'no-id:${digest}:${index}', ${quoteLiteral(text)}, 'It has no id of 1 to 255 characters.', ${NEVER}`)
     }
   }
+
   return { rows, unnamed, faults }
 }
 
