@@ -56,6 +56,7 @@ function splitFields(text: string): ReadonlyMap<string, string> {
 /** Splits valid JSON into the raw items of an array, or the alternating names and values of an object. */
 function splitParts(text: string, opening: '[' | '{'): string[] {
   if (!text.trimStart().startsWith(opening)) return []
+
   const parts: string[] = []
   let depth = 0
   let start = 0
@@ -70,5 +71,6 @@ function splitParts(text: string, opening: '[' | '{'): string[] {
       start = index + 1
     }
   }
+
   return parts
 }

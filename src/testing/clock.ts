@@ -54,6 +54,7 @@ export function systemClock(): ReceiverClock {
   let offsetMs = 0
   const sleepers = new Set<Sleeper>()
   const nowMs = (): number => Date.now() + offsetMs
+
   return {
     nowMs,
     sleep: async (ms) => {

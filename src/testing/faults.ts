@@ -149,12 +149,14 @@ export interface StatusOptions {
 export function status(code: number, options: FaultTarget & StatusOptions = {}): Fault {
   if (!Number.isInteger(code) || code < 200 || code > 599)
     throw new RangeError(`status must be a whole number from 200 to 599, not ${code}`)
+
   const { headers = {}, body, contentType, afterEffect = false, ...target } = options
   const lowerCased = Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]))
   const isEmpty = code === 204 || code === 205 || (code >= 300 && code < 400)
   const page = isEmpty ? '' : `<!doctype html><title>${code}</title><h1>${code}</h1><hr>gateway`
   const text = body === undefined ? page : typeof body === 'string' ? body : JSON.stringify(body)
   const type = contentType ?? (text === '' ? undefined : typeof body === 'object' ? 'application/json' : 'text/html')
+
   return {
     name: 'status',
     status: code,
@@ -337,6 +339,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
     hits.set(fault, counted)
     return counted
   }
+
   const isHit = (fault: Fault, request: FaultRequest): boolean => {
     const { attempt, request: number, kind, key, account, times, timesPerKey, probability, seed, when } = fault.target
     return (
@@ -351,6 +354,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
       (probability === undefined || draw(seed ?? 1, fault.name, request) < probability)
     )
   }
+
   /**
    * Returns the fault to apply to the request: `fault` itself or, for `chaos`, one of its faults at random. `path`
    * lists the chosen fault and the `chaos` faults around it, because the hit counts towards the limits of each.
@@ -358,6 +362,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
   const resolve = (fault: Fault, request: FaultRequest): { fault: ConcreteFault; path: Fault[] } | undefined => {
     if (!isHit(fault, request)) return undefined
     if (fault.name !== 'chaos') return { fault, path: [fault] }
+
     const matching = fault.faults.filter((candidate) => isHit(candidate, request))
     const chosen = matching[Math.floor(draw(fault.target.seed ?? 1, 'choice', request) * matching.length)]
     const resolved = chosen && resolve(chosen, request)
@@ -382,6 +387,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
           getFaultStage(fault) === 'inside' && found.findIndex((other) => other.fault.name === fault.name) === index,
       )
       const back = found.find(({ fault }) => getFaultStage(fault) === 'back')
+
       // If a `front` fault keeps the request from reaching the server, count only that fault as a hit. The other faults
       // keep their `times` for the next request.
       const applied = front ? [front] : back ? [...inside, back] : inside
@@ -390,6 +396,7 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
         counted.all += 1
         counted.byKey.set(getKeyId(request), (counted.byKey.get(getKeyId(request)) ?? 0) + 1)
       }
+
       if (front) return { front: front.fault, inside: [] }
       return { inside: inside.map(({ fault }) => fault), ...(back ? { back: back.fault } : {}) }
     },

@@ -178,6 +178,7 @@ export class Keys {
       record.reply = this.#replies.problem(failure.status, 'internal_error', 'Something went wrong here.')
       if (!failure.afterEffect) return 'failed'
     }
+
     const id = `${route.idPrefix}${String(++this.#idsGiven).padStart(6, '0')}`
     const nowMs = this.#rules.clock.nowMs()
     const result = (route.respond ?? echo)(params, { id, account, nowMs })
@@ -188,6 +189,7 @@ export class Keys {
         : this.#replies.problem(status, code, message)
       return 'refused'
     }
+
     const receipt = { id, ...result.receipt }
     this.#ledger.made({
       id,
@@ -199,6 +201,7 @@ export class Keys {
       atMs: nowMs,
       request: entry.number,
     })
+
     const wrongReceipt = fault('wrong-receipt')
     if (wrongReceipt) entry.faults.push(wrongReceipt.name)
     record.reply ??= this.#replies.json(result.status ?? 200, JSON.stringify({ ...receipt, ...wrongReceipt?.fields }))

@@ -224,6 +224,7 @@ export function createLedger(): LedgerBook {
       const id = JSON.stringify([request.account, request.key])
       const attempt = (attempts.get(id) ?? 0) + 1
       attempts.set(id, attempt)
+
       const opened: OpenRequest = { ...request, number: requests.length + 1, attempt, did: 'working', faults: [] }
       requests.push(opened)
       return opened

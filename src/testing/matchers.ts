@@ -55,6 +55,7 @@ function matchEffectCount(received: unknown, fields: EffectFields = {}, wanted: 
   const effects = listEffects(ledger)
   const found = effects.filter((effect) => hasFields(effect, fields))
   const pass = found.length === wanted
+
   const message = (): string => {
     const which = Object.keys(fields).length === 0 ? '' : ` with ${formatFields(fields)}`
     const expected = `Expected ${pass ? 'not ' : ''}${wanted === 1 ? 'one effect' : 'no effect'}${which}.`
@@ -69,6 +70,7 @@ function matchEffectCount(received: unknown, fields: EffectFields = {}, wanted: 
       ...(ledger.requests.length === 0 ? [NOTHING_ARRIVED] : []),
     ].join('\n')
   }
+
   return { pass, message }
 }
 

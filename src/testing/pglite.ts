@@ -41,11 +41,13 @@ type Client = Awaited<ReturnType<PglitePool['connect']>>
 export function pglitePool(pglite: PgliteDatabase): PglitePool {
   if (typeof (pglite as Partial<PgliteDatabase> | undefined)?.transaction !== 'function')
     throw new TypeError('pglitePool needs a PGlite. Pass new PGlite(), or await PGlite.create().')
+
   let waitingCount = 0
   const connect = (): Promise<Client> => {
     waitingCount += 1
     return checkOut(pglite).finally(() => (waitingCount -= 1))
   }
+
   return {
     connect,
     async query(text, values) {

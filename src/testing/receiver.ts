@@ -131,6 +131,7 @@ export function createFakeApi(options: ReceiverOptions = {}): Receiver {
   const { ledger, faults, clock, keys, routes } = handler
   // No member uses `this`, so users may destructure them.
   const handle: Receiver['handle'] = (request) => handler.handle(request)
+
   return {
     fetch: async (input, init) => fetchFrom(handle, input, init),
     handle,
@@ -221,10 +222,12 @@ class RequestHandler {
     entry.did = 'invalid'
     if (entry.account === undefined) return problem(401, 'unauthorized', 'These credentials belong to no account.')
     if (entry.method !== 'POST') return problem(405, 'method_not_allowed', 'POST only.', { allow: 'POST' })
+
     const items = readBatch(entry.body)
     if (!items) return problem(400, 'batch_unreadable', 'The body must be { "items": [{ "key", "body" }, …] }.')
     if (new Set(items.map(({ key }) => key)).size < items.length)
       return problem(400, 'batch_key_repeated', 'A batch must not contain a key twice.')
+
     entry.did = 'split'
     const generation = this.keys.generation
     const served = items.map(async ({ key, body }) => {
@@ -232,6 +235,7 @@ class RequestHandler {
       return itemReply(key, await this.handle(single, { batch: entry.number, key }))
     })
     const replies = await Promise.all(served)
+
     // If an item crashed the server, the connection is lost, so the whole batch gets no response.
     if (this.keys.generation !== generation) return 'crashed'
     return this.#replies.json(200, `{"items":[${replies.filter((text) => text !== '').join(',')}]}`)
@@ -243,10 +247,12 @@ class RequestHandler {
     const { problem } = this.#replies
     const { account, key } = entry
     const route = findRoute(this.routes, entry.path)
+
     if (account === undefined) return problem(401, 'unauthorized', 'These credentials belong to no account.')
     if (!route) return problem(404, 'not_found', `There is no ${entry.path} here.`)
     const method = route.method ?? 'POST'
     if (entry.method !== method) return problem(405, 'method_not_allowed', `${method} only.`, { allow: method })
+
     if (key === undefined && requiresKey) {
       const keyHeader = incoming.headers.get('idempotency-key')
       return keyHeader === null
@@ -256,10 +262,12 @@ class RequestHandler {
     if (key !== undefined && key.length > maxKeyLength) {
       return problem(400, 'idempotency_key_invalid', `The Idempotency-Key is longer than ${maxKeyLength} characters.`)
     }
+
     const params = readParams(entry.body, incoming.headers.get('content-type') ?? '')
     if (!params) return problem(400, 'body_unreadable', 'The body is not a JSON object.')
     const validationError = route.check?.(params)
     if (validationError !== undefined) return problem(invalidStatus, 'parameter_invalid', validationError)
+
     return { entry, route, params, account, key }
   }
 

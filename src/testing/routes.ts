@@ -74,6 +74,7 @@ export function standardRoutes(ownMethods?: typeof TEST_PAYMENT_METHODS, credits
   const methods = { ...TEST_PAYMENT_METHODS, ...ownMethods }
   const balances = new Map<string, number>()
   const meters = new Map<string, string>()
+
   return {
     'v1/charges': {
       kind: 'charge',
@@ -122,6 +123,7 @@ export function standardRoutes(ownMethods?: typeof TEST_PAYMENT_METHODS, credits
         if (balance < 0) {
           return { refusal: { status: 402, code: 'insufficient_credits', message: 'The account has too few credits.' } }
         }
+
         balances.set(purse, balance)
         return { receipt: { object: 'credit_debit', ...params, balance } }
       },

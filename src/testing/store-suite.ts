@@ -39,6 +39,7 @@ export function storeSuite(newPlace: () => StorePlace | Promise<StorePlace>): re
         opened.push(store)
         return store
       }
+
       try {
         await body({ place, open })
       } finally {
@@ -47,6 +48,7 @@ export function storeSuite(newPlace: () => StorePlace | Promise<StorePlace>): re
       }
     },
   })
+
   return Object.entries(CASES).map(toSuiteCase)
 }
 

@@ -68,6 +68,7 @@ export function createFakeProvider(
         throw new Error(
           `Order ${orderId} has no payment at the fake provider. Start one through your checkout routes first.`,
         )
+
       fake.pay(payment)
       if (payment.captured === 0)
         throw new Error(`The latest payment of order ${orderId} cannot be paid: its status is ${payment.status}.`)

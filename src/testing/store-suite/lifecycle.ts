@@ -7,10 +7,12 @@ export const LIFECYCLE_CASES: Cases = {
   'entries survive closing and opening, if the journal is durable': async ({ place, open }) => {
     const store = await open()
     assertEqual(store.durable, place.keeps, 'durable')
+
     const entries = await fill(store, 5, {})
     const settled = sampleEntry({ ...entries[0], version: 2, state: 'succeeded' })
     assertEqual(await store.replace(settled), true, 'replace')
     const page = await store.list({}, 2)
+
     if (!place.keeps) return
     await store.close()
     const again = await open()
@@ -26,11 +28,13 @@ export const LIFECYCLE_CASES: Cases = {
   'after close every call is refused with fault closed': async ({ open }) => {
     const store = await open()
     await insert(store, sampleEntry())
+
     const lastCall = store.replace(sampleEntry({ version: 2, state: 'succeeded' }))
     const closing = store.close()
     assertEqual(await lastCall, true, 'a call that was open when it was closed')
     await closing
     await store.close()
+
     const entry = sampleEntry({ operationId: 'order-2' })
     const calls: Readonly<Record<string, () => Promise<unknown>>> = {
       insert: () => store.insert(entry, []),

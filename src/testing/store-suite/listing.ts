@@ -14,6 +14,7 @@ export const LISTING_CASES: Cases = {
     for (const state of SAMPLE_STATES.slice(2)) await insert(store, sampleEntry({ operationId: state, state }))
     const sending = sampleEntry({ operationId: 'late', state: 'sending', namedAtMs: 1_760_000_999_000 })
     await insert(store, sending)
+
     assertEqual(
       await store.listDeliverable({ endpoint: sending.endpoint, scope: sending.scope }, 100),
       { entries: [...inGroup, sending], unreadable: 0 },
@@ -31,6 +32,7 @@ export const LISTING_CASES: Cases = {
       { entries: [], unreadable: 0 },
       'of nobody',
     )
+
     const toCount = (endpoint: string, scope: string, state: EntryState, count: number): unknown => ({
       endpoint,
       scope,
@@ -65,18 +67,22 @@ export const LISTING_CASES: Cases = {
         true,
         'settle',
       )
+
     const first = await store.listDeliverable(sample, 10)
     assertEqual(first.entries, entries.slice(0, 10), 'first page')
+
     // Between two page reads, settle the whole first page, as background delivery does, and two entries of the next
     // page.
     for (const entry of [...entries.slice(0, 10), ...entries.slice(12, 14)]) await settle(entry)
     assert(typeof first.next === 'string', 'a cursor is text')
     const second = await other.listDeliverable(sample, 10, first.next)
     assertEqual(second.entries, [...entries.slice(10, 12), ...entries.slice(14, 22)], 'second page')
+
     for (const entry of second.entries) await settle(entry)
     await insert(store, sampleEntry({ operationId: 'new', namedAtMs: 1_770_000_000_000 }))
     const third = await store.listDeliverable(sample, 3, second.next)
     assertEqual(third.entries, entries.slice(22), 'third page')
+
     const left = await collect((after) => store.listDeliverable(sample, 10, after))
     assertEqual(
       left.map(({ operationId }) => operationId),
@@ -117,6 +123,7 @@ export const LISTING_CASES: Cases = {
       }
     }
     for (const entry of entries) await insert(store, entry)
+
     const filters: readonly ListFilter[] = [
       {},
       { endpoint: 'one' },
@@ -137,6 +144,7 @@ export const LISTING_CASES: Cases = {
       { endpoint: 'one', operationId: 'order-6' },
       { scope: 'org_3/test' },
     ]
+
     for (const filter of filters) {
       const wanted = entries.filter((entry) => matchesFilter(entry, filter))
       for (const limit of [1, 5, 100]) {

@@ -24,6 +24,7 @@ export const RETENTION_CASES: Cases = {
     const store = await open()
     if (!store.listPrunable) return
     const list = store.listPrunable.bind(store)
+
     const usage = { kind: 'usage', subject: 'exports' } as const
     const charges = Array.from({ length: 7 }, (_, index) =>
       sampleEntry({
@@ -48,6 +49,7 @@ export const RETENTION_CASES: Cases = {
       sampleEntry({ operationId: 'open', state: 'unknown' }),
     ])
       await insert(store, entry)
+
     const sample = sampleEntry()
     const found = async (due: Parameters<typeof list>[1], limit: number): Promise<readonly JournalEntry[]> =>
       collect((after) => list(sample, due, limit, after))
@@ -62,6 +64,7 @@ export const RETENTION_CASES: Cases = {
       const cutoffs = { bodiesAtMs: atMs, namesAtMs: { usage: atMs, charge: atMs } }
       assertSameItems(await found(cutoffs, limit), [...charges, ...meters, lean], `both, ${limit} at a time`)
     }
+
     // An entry that was pruned or removed must no longer be listed as prunable.
     const [first, second] = charges
     if (!first || !second) throw new Error('There are seven.')
@@ -105,6 +108,7 @@ export const RETENTION_CASES: Cases = {
         `insert ${index}`,
       )
     const sinceMs = await store.knowsSinceMs('charge')
+
     const mismatches: Readonly<Record<string, JournalEntry>> = {
       'that is not there': sampleEntry({ ...settled, operationId: 'order-3' }),
       'in an older version': sampleEntry({ ...settled, operationId: 'order-2', version: 2 }),
@@ -123,6 +127,7 @@ export const RETENTION_CASES: Cases = {
     }
     assertSameItems(await collect((after) => store.list({}, 10, after)), stored, 'the entries after refused removes')
     assertEqual(await store.knowsSinceMs('charge'), sinceMs, 'knowsSinceMs after refused removes')
+
     assertEqual(await store.remove([]), true, 'remove of nothing')
     assertEqual(await store.remove(stored.slice(0, 2)), true, 'remove of an operation')
     assertEqual(await store.remove(stored.slice(0, 2)), false, 'the same again')
@@ -135,11 +140,13 @@ export const RETENTION_CASES: Cases = {
     const neighbour = sampleEntry({ kind: 'usage', subject: 'gigabytes', operationId: 'order-1' })
     await insert(store, neighbour)
     const { endpoint, scope } = neighbour
+
     // The engine removes only final entries, but a journal does not check that.
     for (const state of SAMPLE_STATES) {
       const entry = sampleEntry({ kind: 'usage', subject: 'api-calls', state })
       await insert(store, entry)
       assertEqual(await other.remove([entry]), true, `remove in state ${state}`)
+
       assertEqual(await store.get(entry.endpoint, entry.key), undefined, 'get')
       assertEqual(await store.getByKey(entry.key), [], 'getByKey')
       assertEqual(await store.history(entry), [neighbour], 'history')
@@ -153,6 +160,7 @@ export const RETENTION_CASES: Cases = {
       assertEqual(await store.countOpen(), [{ endpoint, scope, state: 'pending', count: 1 }], 'countOpen')
       assertEqual(await store.replace({ ...entry, version: 2 }), false, 'replace')
     }
+
     const again = sampleEntry({ kind: 'usage', subject: 'api-calls', body: 'again' })
     await insert(other, again)
     assertEqual(await store.get(again.endpoint, again.key), again, 'get of the same name, inserted again')
@@ -164,6 +172,7 @@ export const RETENTION_CASES: Cases = {
     const bornAtMs = await store.knowsSinceMs('charge')
     const buildEntry = (kind: string, operationId: string, namedAtMs: number): JournalEntry =>
       sampleEntry({ kind, operationId, namedAtMs, state: 'succeeded' })
+
     // Use times after the journal's creation. Earlier times only occur with a wrong clock.
     const charges = [buildEntry('charge', 'a', bornAtMs + 5000), buildEntry('charge', 'b', bornAtMs + 9000.5)]
     const earlier = buildEntry('charge', 'c', bornAtMs + 7000)
@@ -171,9 +180,11 @@ export const RETENTION_CASES: Cases = {
     const ancient = buildEntry('usage', 'a', 1_000)
     const kept = buildEntry('charge', 'd', bornAtMs + 20_000)
     for (const entry of [...charges, earlier, credits, ancient, kept]) await insert(store, entry)
+
     assertEqual(await store.remove([...charges, credits]), true, 'remove of two kinds')
     assertEqual(await store.remove([earlier]), true, 'remove of an earlier one')
     assertEqual(await store.remove([ancient]), true, 'remove of one from before its birth')
+
     const read = async (from: JournalStore): Promise<readonly number[]> => [
       await from.knowsSinceMs('charge'),
       await from.knowsSinceMs('credits'),
@@ -183,10 +194,12 @@ export const RETENTION_CASES: Cases = {
     const wanted = [bornAtMs + 9000.5, bornAtMs + 6000, bornAtMs, bornAtMs]
     assertEqual(await read(store), wanted, 'since when it knows')
     assertEqual(await read(await open()), wanted, 'since when another knows')
+
     await insert(store, charges[0] as JournalEntry)
     assertEqual(await store.remove(charges.slice(0, 1)), true, 'remove of one that was inserted again')
     assertEqual(await read(store), wanted, 'since when it knows after that')
     assertEqual((await store.list({}, 10)).entries, [kept], 'the stored entries')
+
     if (!place.keeps) return
     await store.close()
     const again = await open()
@@ -203,6 +216,7 @@ export const RETENTION_CASES: Cases = {
       sampleEntry({ kind, state: 'canceled', namedAtMs: bornAtMs + 1000 + index }),
     )
     for (const entry of entries) await insert(store, entry)
+
     // Remove concurrently, as several clients would. Each removal must be recorded, even in a shared commit.
     const results = await Promise.all(entries.map((entry) => store.remove([entry])))
     assertEqual(
@@ -210,6 +224,7 @@ export const RETENTION_CASES: Cases = {
       entries.map(() => true),
       'results',
     )
+
     for (const { kind, namedAtMs } of entries) assertEqual(await store.knowsSinceMs(kind), namedAtMs, `of ${kind}`)
     assertEqual(await store.knowsSinceMs('charge'), bornAtMs, 'of a kind of which none was removed')
   },
@@ -227,12 +242,14 @@ export const RETENTION_CASES: Cases = {
       }),
     )
     for (const entry of entries) await insert(store, entry)
+
     const results = await Promise.all(entries.map((entry, index) => pick(stores, index).remove([entry])))
     assertEqual(
       results,
       entries.map(() => true),
       'results',
     )
+
     assertEqual(await store.knowsSinceMs('charge'), bornAtMs + 1019, 'since when it knows')
     assertEqual(await store.list({}, 100), { entries: [], unreadable: 0 }, 'the remaining entries')
   },
@@ -244,6 +261,7 @@ export const RETENTION_CASES: Cases = {
       const neighbour = sampleEntry({ operationId: `order-${round}`, revision: 2, state: 'rejected' })
       await insert(pick(stores, 0), entry)
       assertEqual(await pick(stores, 0).insert(neighbour, [toSeen(entry)]), { inserted: true }, 'insert of revision 2')
+
       const next = { ...entry, version: 2 }
       // Race `replace` against `remove`. Each round varies which call comes first, and which store gets it.
       const calls = times(8, (index) => {
@@ -252,6 +270,7 @@ export const RETENTION_CASES: Cases = {
       })
       const results = await Promise.all(calls)
       assertEqual(results.filter(Boolean).length, 1, 'number of winners')
+
       const isRemoved = (results.indexOf(true) + (round % 3)) % 3 !== 0
       assertEqual(
         await pick(stores, 1).get(entry.endpoint, entry.key),

@@ -33,6 +33,7 @@ export function sampleEntry(sample: Sample = {}): JournalEntry {
     namedAtMs = 1_760_000_000_000,
     body = '{"amount":1250,"currency":"eur"}',
   } = sample
+
   const base = {
     version,
     key: key as IdempotencyKey,
@@ -75,6 +76,7 @@ export function sampleEntry(sample: Sample = {}): JournalEntry {
   }
   const receipt = { id: 'ch_1', status: 'succeeded', reply: { id: 'ch_1', amount: 1250 } }
   const settledAtMs = namedAtMs + 1000
+
   switch (state) {
     case 'pending':
       return { ...base, state, reason: 'not-yet-tried', nextAttemptAtMs: namedAtMs, notBeforeMs: 0 }

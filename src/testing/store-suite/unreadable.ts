@@ -7,6 +7,7 @@ import { sampleEntry } from './samples.ts'
 export const UNREADABLE_CASES: Cases = {
   'unreadable rows are counted, block only their own name, and stay unchanged': async ({ place, open }) => {
     if (place.editText === undefined) return
+
     const store = await open()
     const readable = sampleEntry({ operationId: 'order-2' })
     const newer = sampleEntry({ namedAtMs: 1_760_000_000_001 })
@@ -14,6 +15,7 @@ export const UNREADABLE_CASES: Cases = {
     for (const entry of [readable, newer, torn]) await insert(store, entry)
     await place.editText(newer, () => '[999,{"of":"later"}]')
     await place.editText(torn, (text) => text.slice(0, text.length / 2))
+
     const read = async (): Promise<void> => {
       assertEqual(await store.list({}, 10), { entries: [readable], unreadable: 2 }, 'list')
       assertEqual(await store.listDeliverable(readable, 10), { entries: [readable], unreadable: 2 }, 'listDeliverable')
@@ -25,6 +27,7 @@ export const UNREADABLE_CASES: Cases = {
       await assertFault(() => store.getByKey(newer.key), 'newer-format', 'getByKey of a newer one')
     }
     await read()
+
     await assertFault(() => store.insert(newer, []), 'newer-format', 'insert over a newer one')
     await assertFault(
       () => store.insert(sampleEntry({ revision: 2 }), []),
@@ -32,6 +35,7 @@ export const UNREADABLE_CASES: Cases = {
       'next revision of a newer one',
     )
     await assertFault(() => store.insert(torn, []), 'damaged', 'insert over a torn one')
+
     await insert(store, sampleEntry({ operationId: 'order-4', state: 'succeeded', scope: 'org_2/test' }))
     assertEqual((await store.listDeliverable(readable, 10)).unreadable, 2, 'unreadable afterwards')
     await assertFault(() => store.get(newer.endpoint, newer.key), 'newer-format', 'the newer one afterwards')
@@ -42,6 +46,7 @@ export const UNREADABLE_CASES: Cases = {
     open,
   }) => {
     if (place.editText === undefined) return
+
     const store = await open()
     const attempt = { number: 1, beganAtMs: 1 }
     const parts: readonly (readonly [what: string, of: (entry: JournalEntry) => unknown, other: unknown])[] = [
@@ -53,6 +58,7 @@ export const UNREADABLE_CASES: Cases = {
       ['state', ({ state }) => state, 'unknown'],
       ['attempt', () => attempt, null],
     ]
+
     for (const [index, [label, pickPart, other]] of parts.entries()) {
       const entry = { ...sampleEntry({ operationId: `order-${index}` }), attempts: [attempt] }
       await insert(store, entry)
@@ -61,6 +67,7 @@ export const UNREADABLE_CASES: Cases = {
         assert(text.includes(part), `the text has the ${label}`)
         return text.replace(part, JSON.stringify(other))
       })
+
       await assertFault(() => store.get(entry.endpoint, entry.key), 'damaged', `get, another ${label}`, entry.key)
       await assertFault(() => store.getByKey(entry.key), 'damaged', `getByKey, another ${label}`, entry.key)
       await assertFault(() => store.history(entry), 'damaged', `history, another ${label}`, entry.key)
@@ -73,6 +80,7 @@ export const UNREADABLE_CASES: Cases = {
         entry.key,
       )
     }
+
     const unreadable = { entries: [], unreadable: parts.length }
     assertEqual(await store.list({}, 100), unreadable, 'list')
     assertEqual(await store.listDeliverable(sampleEntry(), 100), unreadable, 'listDeliverable')

@@ -22,10 +22,12 @@ export const WRITE_CASES: Cases = {
       assertEqual(await store.insert(entry, []), { inserted: true }, `insert in state ${state}`)
       assertEqual(await store.get(entry.endpoint, entry.key), entry, `get in state ${state}`)
     }
+
     for (const entry of buildChangedEntries()) {
       await insert(store, entry)
       assertEqual(await store.get(entry.endpoint, entry.key), entry, `get of ${entry.operationId}`)
     }
+
     assertEqual(await store.get('https://api.example.com/', 'no such key'), undefined, 'get of an absent key')
     assertEqual(await store.getByKey('no such key'), [], 'getByKey of an absent key')
     assertEqual(
@@ -44,6 +46,7 @@ export const WRITE_CASES: Cases = {
       { inserted: false, found: [] },
       'insert that saw a missing entry',
     )
+
     await insert(store, first)
     assertEqual(await store.insert(second, []), { inserted: false, found: [first] }, 'next revision, seen nothing')
     const stale = { ...toSeen(first), version: 2 }
@@ -55,6 +58,7 @@ export const WRITE_CASES: Cases = {
     const twice = [toSeen(first), toSeen(second)]
     assertEqual(await store.insert(second, twice), { inserted: false, found: [first] }, 'next revision, seen too much')
     assertEqual(await store.get(second.endpoint, second.key), undefined, 'the entry after refused inserts')
+
     assertEqual(await store.insert(second, [toSeen(first)]), { inserted: true }, 'next revision, seen as it is')
     const found = await store.insert(sampleEntry({ revision: 3 }), [toSeen(first)])
     assertSameItems(found.inserted ? [] : found.found, [first, second], 'all revisions are found')
@@ -64,12 +68,14 @@ export const WRITE_CASES: Cases = {
     const store = await open()
     const existing = sampleEntry({ key: 'brought along' })
     await insert(store, existing)
+
     const otherName = sampleEntry({ operationId: 'order-2', key: 'brought along' })
     assertEqual(
       await store.insert(otherName, []),
       { inserted: false, found: [existing] },
       'the same key under another name',
     )
+
     const otherPlace = sampleEntry({
       operationId: 'order-2',
       key: 'brought along',
@@ -125,6 +131,7 @@ export const WRITE_CASES: Cases = {
       sampleEntry({ operationId: 'order-1 ' }),
     ]
     for (const entry of entries) await insert(store, entry)
+
     for (const entry of entries) assertEqual(await store.get(entry.endpoint, entry.key), entry, 'get')
     assertSameItems(
       await store.history({ scope: 'org_1/test', kind: 'usage', operationId: 'order-1' }),
@@ -162,6 +169,7 @@ export const WRITE_CASES: Cases = {
     )
     const entries = [...named, sampleEntry({ body })]
     for (const entry of entries) await insert(store, entry)
+
     for (const entry of entries) {
       assertEqual(await store.get(entry.endpoint, entry.key), entry, 'get')
       assertEqual(await store.history(entry), [entry], 'history')
@@ -190,6 +198,7 @@ export const WRITE_CASES: Cases = {
       }),
     ])
     for (const entry of entries) await insert(store, entry)
+
     for (const entry of entries) {
       assertEqual(await store.history(entry), [entry], 'history')
       assertEqual(await store.get(entry.endpoint, entry.key), entry, 'get')
@@ -216,6 +225,7 @@ export const WRITE_CASES: Cases = {
       )
       const results = await Promise.all(entries.map((entry, index) => pick(stores, index).insert(entry, [])))
       assertEqual(results.filter(({ inserted }) => inserted).length, 1, 'number of winners')
+
       const winner = entries[results.findIndex(({ inserted }) => inserted)]
       for (const result of results)
         if (!result.inserted) assertEqual(result.found, [winner], 'the entries that the others found')
@@ -244,12 +254,15 @@ export const WRITE_CASES: Cases = {
     const first = sampleEntry()
     assertEqual(await store.replace(sampleEntry({ version: 2 })), false, 'replace of an absent entry')
     assertEqual(await store.get(first.endpoint, first.key), undefined, 'the entry after a refused replace')
+
     await insert(store, first)
     const neighbour = sampleEntry({ operationId: 'order-2' })
     await insert(store, neighbour)
+
     for (const version of [1, 3, 0])
       assertEqual(await store.replace(sampleEntry({ version, state: 'sending' })), false, `version ${version} over 1`)
     assertEqual(await store.get(first.endpoint, first.key), first, 'the entry after refused replaces')
+
     assertEqual(await store.replace(sampleEntry({ version: 2, state: 'sending' })), true, 'version 2 over 1')
     assertEqual(await store.replace(sampleEntry({ version: 2, state: 'succeeded' })), false, 'version 2 over 2')
     assertEqual(
@@ -257,6 +270,7 @@ export const WRITE_CASES: Cases = {
       false,
       'the same key at another endpoint',
     )
+
     assertEqual(await store.get(first.endpoint, first.key), sampleEntry({ version: 2, state: 'sending' }), 'get')
     assertEqual(await store.get(neighbour.endpoint, neighbour.key), neighbour, 'its neighbour')
   },
@@ -289,6 +303,7 @@ export const WRITE_CASES: Cases = {
     const store = await open()
     const entry = sampleEntry({ state: 'sending' })
     await insert(store, entry)
+
     mutate(entry)
     const pristine = sampleEntry({ state: 'sending' })
     const read = async (): Promise<unknown[]> => [
@@ -303,6 +318,7 @@ export const WRITE_CASES: Cases = {
       times(5, () => pristine),
       'after the inserted object was changed',
     )
+
     for (const entry of await read()) mutate(entry as JournalEntry)
     assertEqual(
       await read(),
