@@ -7,5 +7,5 @@ writeFileSync('dist/core/journal/sqlite/program.js', `export const program = ${J
 // Modules outside sqlite/, such as the entry states, are also used by the main thread and must stay.
 for (const path of modules.filter((module) => module.startsWith('src/core/journal/sqlite/'))) {
   const name = path.replace(/^src/, 'dist').replace(/\.ts$/, '')
-  for (const end of ['.js', '.d.ts']) rmSync(name + end)
+  for (const end of ['.js', '.d.ts', '.d.ts.map']) rmSync(name + end)
 }

@@ -13,6 +13,6 @@ const cwd = mkdtempSync(join(root, '.cache/release-'))
 extractRelease(PREVIOUS_RELEASE, cwd, ['.'])
 const compiler = join(root, 'node_modules/@typescript/native/bin/tsc')
 const flags = ['-p', 'tsconfig.build.json', '--emitDeclarationOnly', '--removeComments', '--noCheck']
-execFileSync(process.execPath, [compiler, ...flags], { cwd, stdio: 'inherit' })
+execFileSync(process.execPath, [compiler, ...flags, '--declarationMap', 'false'], { cwd, stdio: 'inherit' })
 execFileSync('tar', ['-czf', target, 'package.json', 'dist'], { cwd })
 rmSync(cwd, { recursive: true })
