@@ -42,64 +42,126 @@ const UNPAID_AT_PATTERN = String.raw`"unpaidAtMs":([0-9]{1,15}(?:\.[0-9]+)?)(?:,
 /** The pattern gets only the end of the entry, which is faster. */
 const MAX_NOTES_LENGTH = 120
 
+/** The SQL that differs between the two orders of a listing. */
+const OLDEST_FIRST = { beyond: '>', upTo: '<=', way: 'ASC', end: 'max' } as const
+const NEWEST_FIRST = { beyond: '<', upTo: '>=', way: 'DESC', end: 'min' } as const
+
+/** The query for one page. Its statements take the ID to start after as `$1`, and the row limit as `$2`. */
+interface PageQuery {
+  /** The filter as an SQL condition. */
+  readonly wanted: string
+  /** The filter's values, from `$3` on. */
+  readonly values: readonly unknown[]
+  readonly from: string
+  readonly limit: number
+  readonly isNewestFirst: boolean
+}
+
+/** How to read a page from an index. */
+interface IndexPlan {
+  /** One SQL condition for each index range. If there are none, the table is scanned instead. */
+  readonly ranges: readonly string[]
+  /** The values of `ranges`, which follow those of the filter. */
+  readonly values: readonly string[]
+  /** Whether the index is sorted by `place_id` and `id`, and the ranges are within one place. */
+  readonly isByPlace?: boolean
+}
+
 export async function listFiltered(
   ask: RunStatement,
   names: TableNames,
   filter: SqlFilter,
   { limit, after, isNewestFirst }: Paging,
 ): Promise<Page> {
-  const { entries } = names
-  const { endpoint, scope, kind, operationId } = filter
   const { wanted, values } = buildFilter(filter, 3, names)
-  const [beyond, upTo, way, end] = isNewestFirst ? ['<', '>=', 'DESC', 'min'] : ['>', '<=', 'ASC', 'max']
+  const from = isNewestFirst && after === undefined ? MAX_ID : readCursor(after)
+  const query = { wanted, values, from, limit, isNewestFirst }
+
+  const plan = await chooseIndex(ask, names, filter, query)
+  const rows = plan.ranges.length > 0 ? await readRanges(ask, names, query, plan) : await scanTable(ask, names, query)
+  return decodeRowPage(rows, limit)
+}
+
+/** Prefers the operation's index, then an optional listing index, and then the partial indexes of open entries. */
+async function chooseIndex(
+  ask: RunStatement,
+  names: TableNames,
+  filter: SqlFilter,
+  query: PageQuery,
+): Promise<IndexPlan> {
+  const { endpoint, scope, kind, operationId } = filter
+  const parameter = `$${query.values.length + 3}`
+  if (scope !== undefined && kind !== undefined && operationId !== undefined)
+    return { ranges: [`name_id = ${parameter}`], values: [toNameId({ scope, kind, operationId })] }
+
+  const listingIndex = await findUsableIndex(ask, names, listFittingIndexes(filter, parameter))
+  if (listingIndex) return listingIndex
+
+  const ranges = listOpenIndexConditions(filter)
+  if (ranges.length === 0) return { ranges, values: [] }
+
+  if (endpoint !== undefined && scope !== undefined) {
+    const ofPlace = query.isNewestFirst
+      ? `(place_id, id) < (${parameter}::uuid, $1::int8) AND place_id >= ${parameter}::uuid`
+      : buildAfterCondition(parameter, '$1')
+    return {
+      ranges: ranges.map((range) => `${range} AND ${ofPlace}`),
+      values: [toPlaceId({ endpoint, scope })],
+      isByPlace: true,
+    }
+  }
+
+  // Without `entries_open`, every page would sort all open entries. If there are many, scan the table instead. The
+  // first page of an oldest-first listing always uses the partial indexes.
+  const sizeChecks = ranges.map(
+    (range) => `(SELECT 1 FROM ${names.entries} WHERE ${range} ORDER BY place_id, id OFFSET ${SLICE_ROWS} LIMIT 1)`,
+  )
+  const isCostly = query.from !== '0' && (await ask(sizeChecks.join(' UNION ALL '), [])).length > 0
+  return { ranges: isCostly ? [] : ranges, values: [] }
+}
+
+/** Merges the ranges in one statement. It reads one row more than the limit, which shows that a next page exists. */
+async function readRanges(
+  ask: RunStatement,
+  { entries }: TableNames,
+  { wanted, values, from, limit, isNewestFirst }: PageQuery,
+  plan: IndexPlan,
+): Promise<readonly ResultRow[]> {
+  const { beyond, way } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
   const stored = STORED_COLUMNS.join(', ')
-  let from = isNewestFirst && after === undefined ? MAX_ID : readCursor(after)
-  let ranges = listOpenIndexConditions(filter)
   // `id + 0` keeps the planner from choosing the primary key and reading the whole table.
-  let order = `id + 0 ${way}`
-  const digest = `$${values.length + 3}`
-  const isNamed = scope !== undefined && kind !== undefined && operationId !== undefined
-  const indexed = isNamed ? undefined : await findUsableIndex(ask, names, listFittingIndexes(filter, digest))
-  if (isNamed) {
-    ranges = [`name_id = ${digest}`]
-    values.push(toNameId({ scope, kind, operationId }))
-  } else if (indexed) {
-    ranges = indexed.ranges
-    values.push(...indexed.values)
-  } else if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
-    const ofPlace = isNewestFirst
-      ? `(place_id, id) < (${digest}::uuid, $1::int8) AND place_id >= ${digest}::uuid`
-      : buildAfterCondition(digest, '$1')
-    ranges = ranges.map((range) => `${range} AND ${ofPlace}`)
-    order = `place_id ${way}, id ${way}`
-    values.push(toPlaceId({ endpoint, scope }))
-  } else if (ranges.length > 0 && from !== '0') {
-    // Without `entries_open`, every page would sort all open entries. If there are many, scan the table instead. The
-    // first page of an oldest-first listing always uses the partial indexes.
-    const many = ranges.map(
-      (range) => `(SELECT 1 FROM ${entries} WHERE ${range} ORDER BY place_id, id OFFSET ${SLICE_ROWS} LIMIT 1)`,
-    )
-    if ((await ask(many.join(' UNION ALL '), [])).length > 0) ranges = []
-  }
-  if (ranges.length > 0) {
-    const parts = ranges.map(
-      (range) =>
-        `(SELECT id, ${stored} FROM ${entries} WHERE id + 0 ${beyond} $1 AND ${range} AND ${wanted} ORDER BY ${order} LIMIT $2)`,
-    )
-    const text = `SELECT e.id::text AS at, ${stored} FROM (${parts.join(' UNION ALL ')}) AS e ORDER BY e.id ${way} LIMIT $2`
-    return decodeRowPage(await ask(text, [from, limit + 1, ...values]), limit)
-  }
+  const order = plan.isByPlace ? `place_id ${way}, id ${way}` : `id + 0 ${way}`
+
+  const parts = plan.ranges.map(
+    (range) =>
+      `(SELECT id, ${stored} FROM ${entries} WHERE id + 0 ${beyond} $1 AND ${range} AND ${wanted} ORDER BY ${order} LIMIT $2)`,
+  )
+  const text = `SELECT e.id::text AS at, ${stored} FROM (${parts.join(' UNION ALL ')}) AS e ORDER BY e.id ${way} LIMIT $2`
+  return await ask(text, [from, limit + 1, ...values, ...plan.values])
+}
+
+/** Reads one slice of the table after another, until it has more rows than the limit, or the table ends. */
+async function scanTable(
+  ask: RunStatement,
+  { entries }: TableNames,
+  { wanted, values, from, limit, isNewestFirst }: PageQuery,
+): Promise<readonly ResultRow[]> {
+  const { beyond, upTo, way, end } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
+  const stored = STORED_COLUMNS.join(', ')
   const text = `WITH slice AS MATERIALIZED (SELECT id FROM ${entries} WHERE id ${beyond} $1 ORDER BY id ${way} LIMIT ${SLICE_ROWS})
     SELECT s.last::text AS last, m.id::text AS at, ${stored} FROM (SELECT ${end}(id) AS last FROM slice) s LEFT JOIN LATERAL (
       SELECT id, ${stored} FROM ${entries} WHERE id ${beyond} $1 AND id ${upTo} s.last AND ${wanted} ORDER BY id ${way} LIMIT $2) m ON true
     ORDER BY m.id ${way}`
+
   const rows: ResultRow[] = []
+  let cursor = from
   for (;;) {
-    const some = await ask(text, [from, limit + 1, ...values])
+    const some = await ask(text, [cursor, limit + 1, ...values])
     rows.push(...some.filter((row) => row['at'] !== null))
+
     const last = some[0]?.['last']
-    if (rows.length > limit || typeof last !== 'string') return decodeRowPage(rows, limit)
-    from = last
+    if (rows.length > limit || typeof last !== 'string') return rows
+    cursor = last
   }
 }
 
