@@ -3,7 +3,7 @@
  * module's `onSettled` handlers that are due.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { BillingClientOptions } from 'billonce'
+import type { BillingClientOptions, ResumeSummary } from 'billonce'
 import { createClientChain, prepareBacklog, runDueHandlers } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import type { Command } from 'commander'
@@ -18,9 +18,9 @@ import {
   resolveGroupFilter,
   withClient,
 } from '../groups.ts'
-import type { Group } from '../groups.ts'
+import type { CountedGroup, Group } from '../groups.ts'
 import { addSendFlags, CONFIG_HELP, CREDENTIALS_HELP, readSendSettings } from '../input/credentials.ts'
-import type { SendFlags } from '../input/credentials.ts'
+import type { SendFlags, SendSettings } from '../input/credentials.ts'
 import { addGroupFlags, parseDurationArg, parseIntegerArg } from '../input/flags.ts'
 import type { GroupFilter } from '../input/flags.ts'
 import { listNeedingAttention } from '../journal/find.ts'
@@ -45,6 +45,44 @@ interface ResumeFlags extends SendFlags, GroupFilter {
   readonly concurrency?: number
 }
 
+interface Plan {
+  readonly filter: GroupFilter
+  readonly sending: SendSettings
+  readonly selected: readonly CountedGroup[]
+  /** The groups of other endpoints than the one that the credentials or `--base-url` are for. */
+  readonly skipped: readonly CountedGroup[]
+  /** The number of waiting SDK writes, which only the application can send. */
+  readonly sdkCount: number
+  readonly overrides: Partial<BillingClientOptions>
+  /** The time limit for one entry. */
+  readonly deadlineMs: number
+  /** The end of the whole run, in monotonic time. */
+  readonly endsAtMs: number
+}
+
+type Counts = Readonly<Record<(typeof DELIVERY_COUNTS)[number] | 'collecting', number>>
+
+interface GroupResult extends GroupFilter, Counts {
+  readonly unreadable: ResumeSummary['unreadable']
+  readonly lookUps?: ResumeSummary['lookUps']
+}
+
+interface SendResult {
+  readonly results: readonly GroupResult[]
+  /** The groups for which `client.resume()` has run. A group that needs a missing dialect is not among them. */
+  readonly resumed: readonly Group[]
+  readonly isInterrupted: boolean
+}
+
+interface Summary {
+  readonly results: readonly GroupResult[]
+  readonly sum: Counts
+  readonly attentionCount: number
+  readonly handlersDue: number
+  /** The part of `handlersDue` that is in groups for which the config module has handlers. */
+  readonly failedHandlers: number
+}
+
 export function addResumeCommand(program: Command, setExitCode: SetExitCode): void {
   addSendFlags(addGroupFlags(program.command('resume')))
     .description('Send all pending and sending entries, with their stored keys')
@@ -65,10 +103,26 @@ Examples:
     .action(inSession('sends', resume, setExitCode))
 }
 
-async function resume({ store, config, out, checkGroup }: Session, flags: ResumeFlags): Promise<ExitCode> {
+async function resume(session: Session, flags: ResumeFlags): Promise<ExitCode> {
+  const plan = await planRun(session, flags)
+  const sent = await sendGroups(session, plan)
+  const isInterrupted = sent.isInterrupted || (await runHandlers(session, plan, sent.resumed))
+
+  const summary = await summarize(session, plan, sent.results)
+  await printSummary(session, plan, summary, isInterrupted)
+  noteRemainingWork(session, plan, summary)
+
+  if (isInterrupted) return EXIT.interrupted
+  const { sum, attentionCount, failedHandlers } = summary
+  return sum.waiting + sum.failed + attentionCount + plan.sdkCount + failedHandlers > 0 ? EXIT.attention : EXIT.ok
+}
+
+/** Chooses the groups to send, and starts the clock of `--time-limit`. */
+async function planRun({ store, config, out, checkGroup }: Session, flags: ResumeFlags): Promise<Plan> {
   const sending = await readSendSettings(flags, config)
   const filter = resolveGroupFilter(flags, config)
   await checkGroup(filter)
+
   const groups = await countGroups(store, filter, ['pending', 'sending'])
   const { selected, skipped } = selectGroupsToSend(
     groups.filter((group) => !isSdkWrite(group)),
@@ -77,89 +131,73 @@ async function resume({ store, config, out, checkGroup }: Session, flags: Resume
   )
   const sdkCount = groups.filter(isSdkWrite).reduce((sum, { count }) => sum + count, 0)
   if (selected.length > 0) noteWithoutCredentials(sending, out)
+
   const { concurrency, deadline: deadlineMs = config.options.retry?.deadlineMs ?? 60_000 } = flags
   const overrides = concurrency === undefined ? {} : { concurrency }
   const endsAtMs = performance.now() + (flags.timeLimit ?? Infinity)
+  return { filter, sending, selected, skipped, sdkCount, overrides, deadlineMs, endsAtMs }
+}
+
+/** Calls `client.resume()` for one selected group after another. */
+async function sendGroups(session: Session, plan: Plan): Promise<SendResult> {
+  const { store, config, out } = session
+  const { sending, selected, overrides, deadlineMs, endsAtMs } = plan
   const chain = createClientChain()
-  // A group's pass runs its handlers too. The other groups need no credentials for theirs.
-  const passes = new Set<string>()
-  const listHandlerGroups = async (done: ReadonlySet<string>): Promise<Group[]> =>
-    (config.options.onSettled ? await countDueHandlers(store, filter) : []).filter(
-      (group) => findHandlers(group, config) && !done.has(toGroupId(group)),
-    )
-  let groupsLeft = selected.length + (await listHandlerGroups(new Set(selected.map(toGroupId)))).length
-  const { results, isInterrupted: isSendingInterrupted } = await forEachGroup(
-    selected,
-    'resuming',
-    out,
-    async (group, signal, report) => {
-      // Each group gets its share of the time that is left, so that a failing one cannot starve the others.
-      const shareMs = Math.max(1, (endsAtMs - performance.now()) / groupsLeft--)
-      const waitsUntilMs = performance.now() + shareMs
-      const { keys, collecting, dialects } = await prepareBacklog(store, group, deadlineMs)
-      // A client ends the delivery of an entry whose dialect it lacks. A forgotten flag must not do that.
-      const missing = config.options.dialect ? undefined : [...dialects].find((name) => name !== 'standard')
-      if (missing !== undefined) {
-        out.warn(
-          escapeControls(
-            `Skipped the scope ${group.scope} at ${group.endpoint}: it needs the dialect ${missing}. Pass a module that sets it with --config.`,
-          ),
-        )
-        return { ...(await countStates(store, group, keys, 0)), failed: 0, unreadable: 0, collecting }
-      }
-      passes.add(toGroupId(group))
-      const { failed, unreadable, lookUps } = await withClient(
-        chain(createGroupClient(group, store, config, sending, overrides)),
-        (client) =>
-          client.resume({
-            deadlineMs,
-            timeLimitMs: shareMs === Infinity ? undefined : shareMs,
-            signal,
-            skipOpenBatches: true,
-            onProgress: ({ done }) => report(done),
-          }),
+  const resumed: Group[] = []
+  let groupsLeft = selected.length + (await listHandlerGroups(session, plan, selected)).length
+
+  const sendGroup = async (
+    group: CountedGroup,
+    signal: AbortSignal,
+    report: (done: number) => void,
+  ): Promise<GroupResult> => {
+    // Each group gets its share of the time that is left, so that a failing one cannot starve the others.
+    const shareMs = Math.max(1, (endsAtMs - performance.now()) / groupsLeft--)
+    const waitsUntilMs = performance.now() + shareMs
+    const { keys, collecting, dialects } = await prepareBacklog(store, group, deadlineMs)
+
+    // A client ends the delivery of an entry whose dialect it lacks. A forgotten flag must not do that.
+    const missing = config.options.dialect ? undefined : [...dialects].find((name) => name !== 'standard')
+    if (missing !== undefined) {
+      out.warn(
+        escapeControls(
+          `Skipped the scope ${group.scope} at ${group.endpoint}: it needs the dialect ${missing}. Pass a module that sets it with --config.`,
+        ),
       )
-      const counts = await countStates(store, group, keys, signal.aborted ? 0 : waitsUntilMs)
-      return { ...counts, waiting: Math.max(0, counts.waiting - failed), failed, unreadable, collecting, lookUps }
-    },
-  )
-  const isInterrupted =
-    isSendingInterrupted ||
-    (await runHandlers(await listHandlerGroups(passes), { store, config, out }, overrides, endsAtMs))
-  const due = await countDueHandlers(store, filter)
-  const handlersDue = sumCounts(due, ['count']).count
-  // Where the config module has no handler, this command has done all that it can.
-  const failedHandlers = sumCounts(
-    due.filter((group) => findHandlers(group, config)),
-    ['count'],
-  ).count
-  const sum = sumCounts(results, [...DELIVERY_COUNTS, 'collecting'])
-  for (const { count } of selected.slice(results.length)) {
-    sum.total += count
-    sum.waiting += count
+      return { ...(await countStates(store, group, keys, 0)), failed: 0, unreadable: 0, collecting }
+    }
+
+    resumed.push(group)
+    const { failed, unreadable, lookUps } = await withClient(
+      chain(createGroupClient(group, store, config, sending, overrides)),
+      (client) =>
+        client.resume({
+          deadlineMs,
+          timeLimitMs: shareMs === Infinity ? undefined : shareMs,
+          signal,
+          skipOpenBatches: true,
+          onProgress: ({ done }) => report(done),
+        }),
+    )
+
+    const counts = await countStates(store, group, keys, signal.aborted ? 0 : waitsUntilMs)
+    return { ...counts, waiting: Math.max(0, counts.waiting - failed), failed, unreadable, collecting, lookUps }
   }
-  const attentionCount = (await listNeedingAttention(store, filter)).length
-  if (out.json)
-    await out.printJson({ ...sum, handlersDue, needAttention: attentionCount, isInterrupted, groups: results })
-  else if (sum.total === 0)
-    await out.print(`Nothing to send: no entry is ${sum.collecting + sdkCount > 0 ? 'due' : 'pending or sending'}.`)
-  else await out.print(formatSummaryTable(results, DELIVERY_COUNTS, out))
-  noteSkippedGroups(skipped, out)
-  if (sdkCount > 0) out.warn(`Skipped: ${pluralize(sdkCount, 'entry')}. ${ONLY_APPLICATION_SENDS}`)
-  if (sum.collecting > 0)
-    out.note(
-      `Not due yet: ${pluralize(sum.collecting, 'open batch', 'open batches')}. If the meter has stopped, pass a longer --deadline.`,
-    )
-  if (attentionCount > 0)
-    out.note(`${formatNeedsAttention(attentionCount)}: billonce list --state unknown,contradicted`)
-  if (sum.waiting > 0)
-    out.note(`${pluralize(sum.waiting, 'entry')} still waiting: billonce list --state pending,sending`)
-  if (handlersDue > 0)
-    out.note(
-      `onSettled is still due for ${pluralize(handlersDue, 'entry')}. ${failedHandlers > 0 ? 'List them: billonce alerts --older-than 0s' : 'Your application runs it, or pass --config with a module that has it, and that names no other scope or endpoint.'}`,
-    )
-  if (isInterrupted) return EXIT.interrupted
-  return sum.waiting + sum.failed + attentionCount + sdkCount + failedHandlers > 0 ? EXIT.attention : EXIT.ok
+
+  return { ...(await forEachGroup(selected, 'resuming', out, sendGroup)), resumed }
+}
+
+/** Lists the groups with due handlers, except those in `resumed`, because `client.resume()` runs handlers too. */
+async function listHandlerGroups(
+  { store, config }: Session,
+  { filter }: Plan,
+  resumed: readonly Group[],
+): Promise<Group[]> {
+  if (!config.options.onSettled) return []
+
+  const resumedIds = new Set(resumed.map(toGroupId))
+  const due = await countDueHandlers(store, filter)
+  return due.filter((group) => findHandlers(group, config) && !resumedIds.has(toGroupId(group)))
 }
 
 function toGroupId({ endpoint, scope }: Group): string {
@@ -167,16 +205,16 @@ function toGroupId({ endpoint, scope }: Group): string {
 }
 
 /**
- * Runs the due handlers of one group after another, each in its share of the time that is left.
+ * Runs the due handlers of the groups that were not resumed, each in its share of the time that is left. That needs no
+ * credentials.
  *
  * @returns whether Ctrl-C has ended it
  */
-async function runHandlers(
-  groups: readonly Group[],
-  { store, config, out }: Pick<Session, 'store' | 'config' | 'out'>,
-  overrides: Partial<BillingClientOptions>,
-  endsAtMs: number,
-): Promise<boolean> {
+async function runHandlers(session: Session, plan: Plan, resumed: readonly Group[]): Promise<boolean> {
+  const { store, config, out } = session
+  const { overrides, endsAtMs } = plan
+  const groups = await listHandlerGroups(session, plan, resumed)
+
   return await runInterruptibly(out, async (signal) => {
     for (const [index, group] of groups.entries()) {
       const shareMs = Math.max(1, (endsAtMs - performance.now()) / (groups.length - index))
@@ -186,6 +224,66 @@ async function runHandlers(
     }
     return signal.aborted
   })
+}
+
+/** Adds up the groups' results, and counts the work that is left in the journal. */
+async function summarize(
+  { store, config }: Session,
+  { filter, selected }: Plan,
+  results: readonly GroupResult[],
+): Promise<Summary> {
+  const due = await countDueHandlers(store, filter)
+  const handlersDue = sumCounts(due, ['count']).count
+  // Where the config module has no handler, this command has done all that it can.
+  const failedHandlers = sumCounts(
+    due.filter((group) => findHandlers(group, config)),
+    ['count'],
+  ).count
+
+  const sum = sumCounts(results, [...DELIVERY_COUNTS, 'collecting'])
+  // After Ctrl-C, the groups that were not started have no result.
+  for (const { count } of selected.slice(results.length)) {
+    sum.total += count
+    sum.waiting += count
+  }
+
+  const attentionCount = (await listNeedingAttention(store, filter)).length
+  return { results, sum, attentionCount, handlersDue, failedHandlers }
+}
+
+async function printSummary(
+  { out }: Session,
+  { sdkCount }: Plan,
+  { results, sum, attentionCount, handlersDue }: Summary,
+  isInterrupted: boolean,
+): Promise<void> {
+  if (out.json)
+    await out.printJson({ ...sum, handlersDue, needAttention: attentionCount, isInterrupted, groups: results })
+  else if (sum.total === 0)
+    await out.print(`Nothing to send: no entry is ${sum.collecting + sdkCount > 0 ? 'due' : 'pending or sending'}.`)
+  else await out.print(formatSummaryTable(results, DELIVERY_COUNTS, out))
+}
+
+function noteRemainingWork(
+  { out }: Session,
+  { skipped, sdkCount }: Plan,
+  { sum, attentionCount, handlersDue, failedHandlers }: Summary,
+): void {
+  noteSkippedGroups(skipped, out)
+  if (sdkCount > 0) out.warn(`Skipped: ${pluralize(sdkCount, 'entry')}. ${ONLY_APPLICATION_SENDS}`)
+  if (sum.collecting > 0)
+    out.note(
+      `Not due yet: ${pluralize(sum.collecting, 'open batch', 'open batches')}. If the meter has stopped, pass a longer --deadline.`,
+    )
+
+  if (attentionCount > 0)
+    out.note(`${formatNeedsAttention(attentionCount)}: billonce list --state unknown,contradicted`)
+  if (sum.waiting > 0)
+    out.note(`${pluralize(sum.waiting, 'entry')} still waiting: billonce list --state pending,sending`)
+  if (handlersDue > 0)
+    out.note(
+      `onSettled is still due for ${pluralize(handlersDue, 'entry')}. ${failedHandlers > 0 ? 'List them: billonce alerts --older-than 0s' : 'Your application runs it, or pass --config with a module that has it, and that names no other scope or endpoint.'}`,
+    )
 }
 
 /**
