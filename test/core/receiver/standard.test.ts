@@ -791,7 +791,7 @@ describe('the options of standard()', () => {
   })
 })
 
-// The effect of a look-up on an operation is tested in test/admin/evidence.test.ts.
+// The effect of a look-up on an operation is tested in test/admin/reconcile.test.ts.
 describe('a look-up', () => {
   const path = ({ key }: { readonly key: string }): string => `v1/operations/${key}`
   const lookUp = standard({ lookUp: { path } }).lookUp!
