@@ -2,8 +2,11 @@
  * `./dev simulate --seed N --operations M` or `--minutes M`: runs one scenario per seed, starting at N. The first one
  * that violates an invariant is shrunk and printed. Ends with a count of the faults and states that occurred. With
  * `--liveness`, it runs the histories of liveness/ instead, which check that the journal drains.
+ *
+ * `--compare <commit> --seeds M` checks no invariant, but compares that commit's requests with the working tree's.
  */
 import { parseArgs } from 'node:util'
+import { compareWith } from './compare/compare.ts'
 import { generatePlan as generateLivenessPlan } from './liveness/plan.ts'
 import { explain, runLivenessPlan, runPlan } from './run-plan.ts'
 import { generatePlan } from './plan.ts'
@@ -17,8 +20,16 @@ const { values } = parseArgs({
     liveness: { type: 'boolean', default: false },
     /** Continues after a failure, and lists the failing seeds by invariant. */
     'keep-going': { type: 'boolean', default: false },
+    compare: { type: 'string' },
+    seeds: { type: 'string', default: '1' },
   },
 })
+
+if (values.compare !== undefined) {
+  const isIdentical = await compareWith(values.compare, Number(values.seed), Number(values.seeds))
+  process.exit(isIdentical ? 0 : 1)
+}
+
 const minutes = Number(values.minutes ?? Infinity)
 const wanted = Number(values.operations ?? (values.minutes ? Infinity : 10_000))
 const tally = new Coverage()
