@@ -12,9 +12,9 @@ import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { allEngines, chromiumArgs, type Engine, explainUnavailable, findBrowser } from './test/support/browsers.ts'
 import { isLong } from './test/support/length.ts'
-import { findMongod, lacksMongo, missingMongoMessage } from './test/support/mongodb.ts'
+import { lacksMongo, missingMongoMessage } from './test/support/mongodb.ts'
 import { nodeArguments } from './test/support/node-program.ts'
-import { hasPostgres, lacksPostgres, missingMessage } from './test/support/postgres.ts'
+import { lacksPostgres, missingMessage } from './test/support/postgres.ts'
 import { hasReleases } from './test/support/releases.ts'
 import { spawned } from './test/support/spawn-provider.ts'
 import { threadAsText } from './test/support/thread-as-text.ts'
@@ -46,19 +46,15 @@ function warnSkipped(projects: readonly string[], tests: string, reason: string)
   console.warn(warning)
 }
 
-/** The projects whose browser cannot run here. */
-const withoutBrowser = new Set<string>()
+/** The projects whose browser cannot run here, each with the reason. */
+const withoutBrowser = new Map<string, string>()
 for (const engine of allEngines) {
   const reason = explainUnavailable(engine)
   if (reason === undefined) continue
   const projects = engine === 'chromium' ? [engine, 'crash-browser'] : [engine]
-  for (const name of projects) withoutBrowser.add(name)
-  // A few Node tests drive Chromium. They skip themselves.
-  warnSkipped(engine === 'chromium' ? [...projects, 'node'] : projects, `the tests in ${engine}`, reason)
+  for (const name of projects) withoutBrowser.set(name, reason)
+  warnSkipped(projects, `the tests in ${engine}`, reason)
 }
-
-if (!hasPostgres()) warnSkipped(['node'], 'the test files that use PostgreSQL', missingMessage)
-if (!findMongod()) warnSkipped(['node'], 'the test files that use MongoDB', missingMongoMessage)
 
 // The tests beside older releases skip themselves.
 if (!hasReleases()) {
@@ -164,8 +160,24 @@ function skipIfUnavailable(file: TestSpecification): TestSpecification {
   return project.createSpecification(moduleId, { testNamePattern: /(?!)/ })
 }
 
+/**
+ * Warns only about what a selected file needs. CI runs `./dev check` before it installs the databases and browsers, and
+ * its summary repeats the warnings of every step.
+ */
+function warnIfUnavailable({ project, moduleId }: TestSpecification): void {
+  if (lacksPostgres(moduleId)) warnSkipped([project.name], 'the test files that use PostgreSQL', missingMessage)
+  if (lacksMongo(moduleId)) warnSkipped([project.name], 'the test files that use MongoDB', missingMongoMessage)
+
+  // A few Node tests drive Chromium. They skip themselves.
+  const reason = withoutBrowser.get('chromium')
+  if (reason && /\b(?:findBrowser|hasChromium)\b/.test(readFileSync(moduleId, 'utf8')))
+    warnSkipped([project.name], 'the tests in chromium', reason)
+}
+
 class Sequencer extends BaseSequencer {
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
+    for (const file of files) warnIfUnavailable(file)
+
     // Without timings from an earlier run, vitest starts the largest files first. These are small but slow.
     const rank = ({ moduleId }: TestSpecification): number => (/\/simulation\/|\/site\.test/.test(moduleId) ? 0 : 1)
     return (await super.sort(files)).toSorted((a, b) => rank(a) - rank(b)).map(skipIfUnavailable)

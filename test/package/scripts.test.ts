@@ -107,6 +107,15 @@ describe('without PostgreSQL, browsers and git', () => {
     expect(stderr).toContain('Skipping the tests beside older releases')
   })
 
+  // CI runs `./dev check` before it installs them, and its summary repeats the messages of every step.
+  test('a run names no database or browser that its files do not use', () => {
+    const args = ['run', '--project', 'node', 'test/core/model/key.test.ts']
+    const { status, stderr } = runVitest(args, { BILLONCE_TEST_MONGOD: join(createFolder(), 'mongod') })
+
+    expect(status, stderr).toBe(0)
+    expect(stderr).not.toMatch(/^Skipping .*(?:PostgreSQL|MongoDB|chromium)/m)
+  })
+
   test('the run fails if the history is required', () => {
     const listNodeTests = ['list', '--filesOnly', '--project', 'node']
     const { status, stderr } = runVitest(listNodeTests, { BILLONCE_TEST_REQUIRE_HISTORY: '1' })
@@ -185,6 +194,16 @@ describe.runIf(process.platform === 'linux')('./dev test without databases and b
     for (const wayOut of ['CHROMIUM_PATH', 'BILLONCE_TEST_POSTGRES=', 'BILLONCE_TEST_MONGOD'])
       expect((stdout + stderr).split(wayOut)).toHaveLength(2)
     expect(readCalls().match(/^(?:playwright|apt-get).*/gm)).toEqual(['playwright install chromium'])
+  })
+
+  test('names Chromium if a Node test needs it', () => {
+    const { dev, write } = setUp()
+    const code = `import { test } from 'vitest'
+      import * as browsers from './support/browsers.ts'
+      test.runIf(browsers.${['find', 'Browser'].join('')}('chromium'))('a', () => {})`
+    write('test/page.test.ts', code)
+
+    expect(dev('--node', 'test/page.test.ts').stderr).toContain('Skipping the tests in chromium')
   })
 
   test('fails if one of the other tests fails', () => {
