@@ -50,4 +50,8 @@ const head = [
   'hours to ship a late payment',
   'requests of a purchase',
 ]
-report({ name: 'sessions', tables: [{ title: `Scaled to ${FORMS_A_DAY} abandoned payment sessions a day`, head, rows }], details })
+report({
+  name: 'sessions',
+  tables: [{ title: `Scaled to ${FORMS_A_DAY} abandoned payment sessions a day`, head, rows }],
+  details,
+})
