@@ -277,7 +277,7 @@ function perOperation(nextMs: (attempt: number, random: () => number) => number,
   })
 }
 
-/** Models core/scheduler/background.ts, with the real throttle and each entry's backoff. */
+/** Models core/scheduler/background/, with the real throttle and each entry's backoff. */
 function createPacedPolicy(policy: ThrottlePolicy): Policy {
   return (world) => {
     const now = (): number => world.now()

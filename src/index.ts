@@ -54,7 +54,7 @@ export { standard } from './core/receiver/standard.ts'
 export type { StandardLookUp, StandardOptions } from './core/receiver/standard.ts'
 export { forgetfulJournal, memoryJournal } from './core/journal/memory.ts'
 
-export type { ResumeProgress, ResumeSummary } from './core/scheduler/resume.ts'
+export type { ResumeProgress, ResumeSummary } from './core/scheduler/pass/summary.ts'
 export type { AboutEntry, BillingEvent, Listener, StateReason } from './core/events.ts'
 export {
   AmbiguousReferenceError,

@@ -152,6 +152,13 @@ test('a delivery imports nothing from the scheduler, the handlers or the client'
   expect(findViolations(['core/delivery/'], (to) => !isIn(to, above))).toEqual([])
 })
 
+test('no other file of the scheduler imports from background/ or pass/', () => {
+  const folders = ['core/scheduler/background/', 'core/scheduler/pass/']
+  const isAllowed = (to: string, from: string): boolean =>
+    folders.every((folder) => !to.startsWith(folder) || from.startsWith(folder))
+  expect(findViolations(['core/scheduler/'], isAllowed)).toEqual([])
+})
+
 test('only the entry points are outside the known folders', () => {
   const outside = listSources().filter((path) => !isIn(path, ['core/', ...FEATURES, 'addons/', 'cli/', 'testing/']))
   expect(outside).toEqual(['extend.ts', 'index.ts'])

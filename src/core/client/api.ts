@@ -2,7 +2,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 /** The public interface of a client. client.ts implements it. */
 import type { OperationRef } from '../delivery/find-outcome.ts'
-import type { ResumeProgress, ResumeSummary } from '../scheduler/resume.ts'
+import type { ResumeProgress, ResumeSummary } from '../scheduler/pass/summary.ts'
 import type { Listener } from '../events.ts'
 import type {
   ChargeParams,

@@ -1,7 +1,7 @@
 /** Validates the arguments of a call, before anything is stored or sent. */
 import type { OperationRef } from '../delivery/find-outcome.ts'
 import type { Call } from '../delivery/open-entry.ts'
-import type { PassPlan } from '../scheduler/resume.ts'
+import type { PassPlan } from '../scheduler/pass/plan.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { parseObjectId, readName } from '../model/identifiers.ts'

@@ -2,11 +2,11 @@
  * Gives subpath modules access to a client's internals. `billonce/admin` and others export functions that take a
  * client, so that a browser bundle includes only the functions it uses.
  */
-import type { BackgroundDelivery } from '../scheduler/background.ts'
+import type { BackgroundDelivery } from '../scheduler/background/loop.ts'
 import type { CallRunner } from './call-runner.ts'
 import type { DeliveryRegistry } from '../delivery/delivery-registry.ts'
 import type { WriteContext } from '../delivery/context.ts'
-import type { ResumeRunner } from '../scheduler/resume.ts'
+import type { ResumeRunner } from '../scheduler/pass/runner.ts'
 import { mustBe, throwInvalid } from '../errors.ts'
 import type { HandlerRunner } from '../settled/runner.ts'
 import type { SetupWarnings } from '../delivery/setup-warnings.ts'

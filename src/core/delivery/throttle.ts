@@ -1,6 +1,6 @@
 /**
- * Slows background delivery down while the server is failing. It has no timers; background.ts applies it, and
- * bench/herd.bench.ts simulates ten thousand such clients against a recovering server.
+ * Slows background delivery down while the server is failing. It has no timers; scheduler/background/ applies it,
+ * and bench/herd.bench.ts simulates ten thousand such clients against a recovering server.
  *
  * Each lane has one backoff for all its entries. A series of failures starts it (failure-kinds.ts says which): entries
  * are then sent one at a time, with a random delay that each failure doubles and each success halves. A success is any

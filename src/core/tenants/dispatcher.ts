@@ -4,9 +4,9 @@
  */
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
-import { POLL_INTERVAL_MS } from '../scheduler/background.ts'
-import type { BackgroundDelivery } from '../scheduler/background.ts'
-import { LookUpSchedule } from '../scheduler/look-ups.ts'
+import { POLL_INTERVAL_MS } from '../scheduler/background/poll.ts'
+import type { BackgroundDelivery } from '../scheduler/background/loop.ts'
+import { LookUpSchedule } from '../scheduler/background/look-ups.ts'
 import { reconcileWithDialects } from '../delivery/evidence.ts'
 import type { OpenCount } from '../journal/store.ts'
 import type { ScopeClients } from './scope-clients.ts'

@@ -1,10 +1,11 @@
 /**
  * Keeps `tenants.start()` from using up the backlogs of many small tenants in an outage. Each scope notices an outage only
- * after a few of its own writes have stopped (scheduler/stop-streak.ts), which may be all that it has. So once the writes of
+ * after a few of its own writes have stopped (`StopStreak`), which may be all that it has. So once the writes of
  * several scopes have stopped in a row, all scopes share one pause.
  */
-import { drawPauseMs, MAX_STOPS_IN_A_ROW } from '../scheduler/stop-streak.ts'
-import type { SharedPause } from '../scheduler/stop-streak.ts'
+import { drawPauseMs } from '../scheduler/background/stop-streak.ts'
+import { MAX_STOPS_IN_A_ROW } from '../scheduler/outage.ts'
+import type { SharedPause } from '../scheduler/background/stop-streak.ts'
 import type { BillingEvent } from '../events.ts'
 import type { Runtime } from '../runtime.ts'
 

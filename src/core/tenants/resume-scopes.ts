@@ -3,18 +3,15 @@ import { raceDeadline } from '../async.ts'
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
 import { NO_LOOK_UPS } from '../delivery/evidence.ts'
-import { PassBrake } from '../scheduler/pass-brake.ts'
-import { PassPacer } from '../scheduler/pass-pacer.ts'
-import {
-  addUp,
-  getWaiting,
-  interleave,
-  isPassOver,
-  orderFairly,
-  sumDeliverable,
-  testBraked,
-} from '../scheduler/resume.ts'
-import type { PassPlan, ResumeProgress, ResumeSummary, Waiting } from '../scheduler/resume.ts'
+import { PassBrake } from '../scheduler/pass/brake.ts'
+import { PassPacer } from '../scheduler/pass/pacer.ts'
+import { getWaiting, interleave, orderFairly } from '../scheduler/pass/order.ts'
+import { testBraked } from '../scheduler/pass/pass.ts'
+import { isPassOver } from '../scheduler/pass/plan.ts'
+import { addUp, sumDeliverable } from '../scheduler/pass/summary.ts'
+import type { Waiting } from '../scheduler/pass/order.ts'
+import type { PassPlan } from '../scheduler/pass/plan.ts'
+import type { ResumeProgress, ResumeSummary } from '../scheduler/pass/summary.ts'
 import { callListener } from '../events.ts'
 import type { OpenCount } from '../journal/store.ts'
 import { isDeliverable } from '../model/entry.ts'

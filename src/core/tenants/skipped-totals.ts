@@ -3,7 +3,7 @@
  * one event per scope, each count would overwrite the previous one in a metrics gauge.
  */
 import type { SkipReason, SkipReporter } from '../scheduler/skipped-entries.ts'
-import { sumDeliverable } from '../scheduler/resume.ts'
+import { sumDeliverable } from '../scheduler/pass/summary.ts'
 import type { OpenCount } from '../journal/store.ts'
 
 export class SkippedTotals {

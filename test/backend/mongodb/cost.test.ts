@@ -9,7 +9,7 @@ import type { OperationDocument } from '../../../src/backend/mongodb/documents.t
 import type { Cursor, JournalStore, Page } from '../../../src/core/journal/store.ts'
 import { OPEN_STATES } from '../../../src/core/model/entry.ts'
 import type { EntryState, JournalEntry } from '../../../src/core/model/entry.ts'
-import { POLL_INTERVAL_MS } from '../../../src/core/scheduler/background.ts'
+import { POLL_INTERVAL_MS } from '../../../src/core/scheduler/background/poll.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
 import type { MongoServer } from '../../support/mongodb.ts'
 import { buildDocument } from './fill.ts'

@@ -1,6 +1,6 @@
 /** The order in which background delivery sends and retries. */
 import { expect, test } from 'vitest'
-import { SendQueue } from '../../../src/core/scheduler/send-queue.ts'
+import { SendQueue } from '../../../src/core/scheduler/background/send-queue.ts'
 import { isDeliverable } from '../../../src/core/model/entry.ts'
 import type { IdempotencyKey } from '../../../src/core/model/key.ts'
 import { HOUR_MS } from '../../../src/core/model/time.ts'

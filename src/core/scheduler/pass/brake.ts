@@ -1,6 +1,6 @@
 /**
  * Keeps one pass of `resume()` or `retryAll` from using up its backlog in an outage. After a few writes in a row have
- * stopped without a result (see stop-streak.ts), the pass sends no more of their kind.
+ * stopped without a result (see background/stop-streak.ts), the pass sends no more of their kind.
  *
  * Those writes may all belong to one customer or tenant, who must not hold up the others. So stops are counted in nested
  * groups: a customer is left out after a few writes, a scope after a few customers, and the kind after a few scopes.
@@ -9,13 +9,12 @@
  * for an outage. So before a pass gives up, it tests the server with writes of other customers, drawn at random.
  * Usage that names no customer is grouped by its meter, and any of its writes may be another customer's.
  */
-import { raceDeadline } from '../async.ts'
-import { isSettledByResponse, isStoppedWithoutResult } from '../model/entry.ts'
-import type { JournalEntry } from '../model/entry.ts'
-import type { Receiver } from '../receiver/receiver.ts'
-import { getOrigin } from './send-queue.ts'
-import { MAX_STOPS_IN_A_ROW } from './stop-streak.ts'
-import type { DeliveryResult } from '../delivery/waiters.ts'
+import { raceDeadline } from '../../async.ts'
+import type { DeliveryResult } from '../../delivery/waiters.ts'
+import { isSettledByResponse, isStoppedWithoutResult } from '../../model/entry.ts'
+import type { JournalEntry } from '../../model/entry.ts'
+import type { Receiver } from '../../receiver/receiver.ts'
+import { getOrigin, MAX_STOPS_IN_A_ROW } from '../outage.ts'
 
 /** How long the first writes of a kind go ahead of the others. They may hang for a reason of their own. */
 const MAX_HEAD_START_MS = 1000

@@ -2,17 +2,12 @@
  * The entries that background delivery knows of, and the order in which it sends them. It keeps a few numbers for each
  * entry, so that a retry needs no scan of the journal. The journal stays the truth: an item may be out of date.
  */
-import { CHARGE_SEND_BEFORE_MS } from '../model/builtin-writes.ts'
-import { getClockSetBackMs, getExpiryMs, getLastChanceMs, getWaitingSinceMs } from '../model/entry.ts'
-import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
-import type { JsonValue } from '../model/json.ts'
-import type { Lane } from '../delivery/failure-kinds.ts'
-
-/** What a fault can be limited to. */
-export interface Origin {
-  readonly kind: string
-  readonly customer: JsonValue
-}
+import { CHARGE_SEND_BEFORE_MS } from '../../model/builtin-writes.ts'
+import { getClockSetBackMs, getExpiryMs, getLastChanceMs, getWaitingSinceMs } from '../../model/entry.ts'
+import type { DeliverableEntry } from '../../model/entry.ts'
+import type { Lane } from '../../delivery/failure-kinds.ts'
+import { getOrigin } from '../outage.ts'
+import type { Origin } from '../outage.ts'
 
 /** Times are wall times. */
 export interface QueueItem extends Origin {
@@ -47,11 +42,6 @@ const SORT_INTERVAL_PER_ITEM_MS = 0.1
 const MAX_COMPARED_ITEMS = 1000
 /** Each step between two samples is this much longer than the last. A backlog of 100,000 gives about 400 samples. */
 const SAMPLE_STEP_GROWTH = 1.02
-
-/** The customer is the write's customer or account, or else its meter. It is `null` if the write names none. */
-export function getOrigin({ kind, subject, expected }: JournalEntry): Origin {
-  return { kind, customer: expected['customer'] ?? expected['account'] ?? subject }
-}
 
 export class SendQueue {
   /** No later than the earliest `urgentAtMs`. */

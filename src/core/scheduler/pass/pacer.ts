@@ -3,15 +3,15 @@
  * whether an entry that got a 429 or 503 stays in the pass. Unlike background delivery (throttle.ts), a pass has to end,
  * and its scopes may or may not share one limit.
  */
-import { raceDeadline } from '../async.ts'
-import type { Journal } from '../journal/journal.ts'
-import { isDeliverable, isSettledByResponse } from '../model/entry.ts'
-import type { JournalEntry } from '../model/entry.ts'
-import type { Clock } from '../runtime.ts'
-import { isLimitResponse, MAX_LIMIT_WINDOW_MS } from '../delivery/failure-kinds.ts'
+import { raceDeadline } from '../../async.ts'
+import type { Journal } from '../../journal/journal.ts'
+import { isDeliverable, isSettledByResponse } from '../../model/entry.ts'
+import type { JournalEntry } from '../../model/entry.ts'
+import type { Clock } from '../../runtime.ts'
+import { isLimitResponse, MAX_LIMIT_WINDOW_MS } from '../../delivery/failure-kinds.ts'
 import { MAX_GAP_MS, RequestSpacing } from './request-spacing.ts'
-import { getOrigin } from './send-queue.ts'
-import type { DeliveryResult } from '../delivery/waiters.ts'
+import { getOrigin } from '../outage.ts'
+import type { DeliveryResult } from '../../delivery/waiters.ts'
 
 /** Three rounds of concurrent requests, because their 429s arrive before their receipts. */
 const MAX_EXCESS = 24

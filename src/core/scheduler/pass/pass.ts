@@ -1,105 +1,32 @@
 /**
  * `resume()`: one pass over the open entries. The host may end a pass at any moment, so every entry gets one attempt
  * before any gets a second. Entries that were never attempted go first, so that entries that keep failing cannot use up
- * the pass. Charges and other writes are each in that order, and share the concurrency as pass-slots.ts decides.
- * Entries that meet a rate limit stay in the pass, at the pace that pass-pacer.ts sets.
+ * the pass. Charges and other writes are each in that order, and share the concurrency as slots.ts decides.
+ * Entries that meet a rate limit stay in the pass, at the pace that pacer.ts sets.
  */
-import { forEachConcurrent, raceDeadline } from '../async.ts'
-import { JournalUnavailableError } from '../errors.ts'
-import { callListener } from '../events.ts'
-import type { Journal } from '../journal/journal.ts'
-import type { OpenCount } from '../journal/store.ts'
-import { getExpiryMs, getWaitingSinceMs, isDeliverable } from '../model/entry.ts'
-import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
-import type { DeliveryContext } from '../delivery/context.ts'
-import type { DeliveryRegistry } from '../delivery/delivery-registry.ts'
-import { NO_LOOK_UPS, reconcileWithDialects } from '../delivery/evidence.ts'
-import type { ReconcileSummary } from '../delivery/evidence.ts'
-import { isLimitResponse, wasAskedToWait } from '../delivery/failure-kinds.ts'
-import { JournalScan } from './journal-scan.ts'
-import type { EntryPages } from './journal-scan.ts'
-import type { SkipReporter } from './skipped-entries.ts'
-import { getCustomerGroup, PassBrake } from './pass-brake.ts'
-import type { CustomerGroup } from './pass-brake.ts'
-import { PassPacer } from './pass-pacer.ts'
-import type { PassLimits } from './pass-pacer.ts'
-import { isUrgent, PassSlots } from './pass-slots.ts'
-import type { Throttle } from '../delivery/throttle.ts'
-
-/**
- * The result of `resume()`. The fields from `total` to `failed` count the entries that were waiting to be sent or
- * retried when it started. If an `onSettled` handler ran, `total` and `waiting` also count the entries that were added
- * meanwhile and are still open, such as a write that it queued.
- */
-export interface ResumeSummary {
-  /** All entries of this pass, whatever their result. */
-  readonly total: number
-  /** These took effect. */
-  readonly succeeded: number
-  /** The server has these, but has not completed them. */
-  readonly accepted: number
-  /** The server rejected these, and they had no effect. */
-  readonly rejected: number
-  /** These were canceled without an effect, for example because `sendBeforeMs` had passed. */
-  readonly canceled: number
-  /** Delivery ended without a clear result. These entries need evidence. */
-  readonly unknown: number
-  /**
-   * Still deliverable: waiting for a retry, credentials, the network, or another process that holds the lease. Includes
-   * the entries that the pass had not finished when its time limit or signal ended it, and those that it left unsent
-   * because several writes in a row had ended as `unknown`.
-   */
-  readonly waiting: number
-  /** The journal failed for these entries. Call `resume()` again. */
-  readonly failed: number
-  /** Rows that this version cannot read; they are unchanged. */
-  readonly unreadable: number
-  /**
-   * The `accepted` and `unknown` entries of this scope and endpoint, which are not resent and need evidence to be
-   * settled. Counted before the look-ups ran.
-   */
-  readonly needEvidence: {
-    /** The entries that the server has not completed. */
-    readonly accepted: number
-    /** The entries whose delivery has ended without a clear result. */
-    readonly unknown: number
-  }
-  /** The results of looking up the entries in `needEvidence`. Absent if the dialect has no look-up. */
-  readonly lookUps?: ReconcileSummary
-  /**
-   * The operations whose `onSettled` handler is still due: it has failed, is running elsewhere, or was not reached in
-   * time. Absent if the client has no handler.
-   */
-  readonly handlersDue?: number
-  /** Deliverable entries of other endpoints and scopes. Sending them needs a client with that endpoint and scope. */
-  readonly elsewhere: readonly { readonly endpoint: string; readonly scope: string; readonly count: number }[]
-}
-
-export interface ResumeProgress {
-  /** The number of entries processed so far. */
-  readonly done: number
-  /** Deliverable entries found so far. */
-  readonly found: number
-}
-
-/** The options of `resume()`, validated. */
-export interface PassPlan {
-  /** The time limit for each entry, and separately for all look-ups together. */
-  readonly deadlineMs: number
-  /** The end of the whole pass, in monotonic time. */
-  readonly endsAtMs: number
-  readonly signal: AbortSignal | undefined
-  readonly skipOpenBatches: boolean
-  readonly onProgress: ((progress: ResumeProgress) => void) | undefined
-}
-
-/** Since when an entry has waited, in wall time. */
-export interface Waiting {
-  /** Its last attempt, or else its creation. */
-  readonly sinceMs: number
-  /** Its last attempt that got a response or waited for one, or else its creation. */
-  readonly triedAtMs: number
-}
+import { forEachConcurrent, raceDeadline } from '../../async.ts'
+import type { DeliveryContext } from '../../delivery/context.ts'
+import type { DeliveryRegistry } from '../../delivery/delivery-registry.ts'
+import { NO_LOOK_UPS, reconcileWithDialects } from '../../delivery/evidence.ts'
+import type { ReconcileSummary } from '../../delivery/evidence.ts'
+import { isLimitResponse, wasAskedToWait } from '../../delivery/failure-kinds.ts'
+import { callListener } from '../../events.ts'
+import type { OpenCount } from '../../journal/store.ts'
+import { getExpiryMs, isDeliverable } from '../../model/entry.ts'
+import type { DeliverableEntry, JournalEntry } from '../../model/entry.ts'
+import { JournalScan } from '../journal-scan.ts'
+import type { EntryPages } from '../journal-scan.ts'
+import type { SkipReporter } from '../skipped-entries.ts'
+import { getCustomerGroup } from './brake.ts'
+import type { CustomerGroup, PassBrake } from './brake.ts'
+import { getWaiting, interleave, orderFairly } from './order.ts'
+import type { Waiting } from './order.ts'
+import type { PassPacer } from './pacer.ts'
+import { isPassOver } from './plan.ts'
+import type { PassPlan } from './plan.ts'
+import { isUrgent, PassSlots } from './slots.ts'
+import { addUp, sumDeliverable } from './summary.ts'
+import type { ResumeSummary } from './summary.ts'
 
 /** An entry that the pass has not finished. */
 interface Item extends Waiting {
@@ -126,8 +53,6 @@ type Round = 'first' | 'paced' | 'rest' | 'test'
 
 /** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again before sending it. */
 const MAX_KEPT_ENTRIES = 1000
-/** An attempt that took this long was sent and hung. A host that has cut the run off fails a request at once. */
-const MIN_HANG_MS = 1000
 
 /** After this many failures in a row, a pass stops asking for the scope's credentials. */
 const MAX_CREDENTIAL_FAILURES = 3
@@ -491,143 +416,15 @@ export class Pass {
   }
 }
 
-/** Runs `resume()`. Concurrent calls share one pass, unless a call has a limit of its own. */
-export class ResumeRunner {
-  /** Set if the passes of several clients are one run, as on the command line. */
-  sharedBrake: PassBrake | undefined
-  readonly #context: DeliveryContext
-  readonly #deliveries: DeliveryRegistry
-  readonly #skipped: SkipReporter
-  #running: Promise<ResumeSummary> | undefined
-  readonly #listeners = new Set<(progress: ResumeProgress) => void>()
-
-  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, skipped: SkipReporter) {
-    this.#context = context
-    this.#skipped = skipped
-    this.#deliveries = deliveries
-  }
-
-  get throttle(): Throttle {
-    return this.#context.throttle
-  }
-
-  async run(plan: PassPlan): Promise<ResumeSummary> {
-    if (plan.signal || plan.endsAtMs < Infinity || plan.skipOpenBatches) return await this.#resume(plan)
-    if (plan.onProgress) this.#listeners.add(plan.onProgress)
-    const onProgress = (progress: ResumeProgress): void => {
-      for (const listener of this.#listeners) callListener(listener, progress)
-    }
-    this.#running ??= this.#resume({ ...plan, onProgress }).finally(() => {
-      this.#running = undefined
-      this.#listeners.clear()
-    })
-    return await this.#running
-  }
-
-  createPacer(limits: PassLimits): PassPacer {
-    const pacer = new PassPacer(this.#context.journal.clock, limits)
-    pacer.recordEarlierSuccess(this.throttle.successBeganAtMs, this.throttle.lastServed)
-    return pacer
-  }
-
-  createBrake(): PassBrake {
-    return this.sharedBrake ?? new PassBrake()
-  }
-
-  createPass(plan: PassPlan, pacer: PassPacer, brake: PassBrake): Pass {
-    return new Pass(this.#context, this.#deliveries, plan, pacer, brake)
-  }
-
-  async #resume(plan: PassPlan): Promise<ResumeSummary> {
-    const { journal, warnings } = this.#context
-    const open = await waitForCount(journal, journal.countOpen(), plan)
-    const checking = warnings.checkOtherEndpoints(journal, open, journal.place.scope)
-
-    const pass = this.createPass(plan, this.createPacer(plan), this.createBrake())
-    try {
-      await pass.tryEach()
-      await pass.retry()
-      while (await testBraked([pass], this.#context.receiver.runtime.random)) await pass.retryBraked()
-    } finally {
-      pass.end()
-    }
-
-    await checking
-    return pass.summarize(open, this.#skipped)
-  }
-}
-
-/** Whether an entry that the brake has left out shows that the server works. pass-brake.ts says why. */
+/** Whether an entry that the brake has left out shows that the server works. brake.ts says why. */
 export async function testBraked(passes: readonly Pass[], random: () => number): Promise<boolean> {
   for (;;) {
     let tests = passes.flatMap((pass) => pass.listTests(false))
     // A meter whose writes have stopped may itself be broken, and its leftovers would use up the tests of the others.
     if (tests.length === 0) tests = passes.flatMap((pass) => pass.listTests(true))
+
     const test = tests.length > 0 ? tests[Math.floor(random() * tests.length)] : undefined
     if (!test) return false
     if (await test()) return true
   }
-}
-
-export function getWaiting(entry: JournalEntry): Waiting {
-  const real = entry.attempts.findLast(
-    ({ status, beganAtMs, endedAtMs = beganAtMs }) => status !== undefined || endedAtMs - beganAtMs >= MIN_HANG_MS,
-  )
-  return { sinceMs: getWaitingSinceMs(entry), triedAtMs: real?.beganAtMs ?? entry.namedAtMs }
-}
-
-/**
- * Gives every second place to the item that has had no real attempt for the longest time. Some hosts cut a run off by making
- * `fetch` throw, as Cloudflare does after its limit of subrequests. Every entry then has a recent attempt, and the next
- * pass would repeat the order of the last.
- *
- * @param items sorted by `sinceMs`
- */
-export function orderFairly<T extends Waiting>(items: readonly T[]): T[] {
-  const byRealAttempt = [...items].sort((a, b) => a.triedAtMs - b.triedAtMs)
-  return interleave(items, byRealAttempt)
-}
-
-export function isPassOver({ clock, closing }: Journal, { endsAtMs, signal }: PassPlan): boolean {
-  return closing.aborted || signal?.aborted === true || clock.monotonicMs() >= endsAtMs
-}
-
-/**
- * Waits for the count of open entries, without which a pass has no true summary. It gets a second even if the pass has
- * less.
- *
- * @throws {JournalUnavailableError} the time limit ended first
- */
-export async function waitForCount<T>({ clock }: Journal, counting: Promise<T>, { endsAtMs }: PassPlan): Promise<T> {
-  const open = await raceDeadline(clock, counting, Math.max(endsAtMs, clock.monotonicMs() + 1000))
-  if (open) return open
-  throw new JournalUnavailableError('The journal did not respond within timeLimitMs. Nothing was sent.', {
-    fault: 'timeout',
-  })
-}
-
-/** Sums the `pending` and `sending` entries of each endpoint and scope. */
-export function sumDeliverable(open: readonly OpenCount[]): ResumeSummary['elsewhere'] {
-  const sums = new Map<string, ResumeSummary['elsewhere'][number]>()
-  for (const { endpoint, scope, state, count } of open) {
-    if (state !== 'pending' && state !== 'sending') continue
-    const id = JSON.stringify([endpoint, scope])
-    sums.set(id, { endpoint, scope, count: (sums.get(id)?.count ?? 0) + count })
-  }
-  return [...sums.values()]
-}
-
-/** Adds `counts` to the fields that `start` has. */
-export function addUp<Field extends string>(
-  start: Readonly<Record<Field, number>>,
-  counts: readonly Readonly<Record<NoInfer<Field>, number>>[],
-): Record<Field, number> {
-  const sums: Record<Field, number> = { ...start }
-  for (const field in start) for (const count of counts) sums[field] += count[field]
-  return sums
-}
-
-/** Takes from both lists in turn. An item that is in both keeps its earlier place. */
-export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
-  return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]
 }

@@ -1,5 +1,5 @@
-/** The gap between the requests of a pass, or of one of its scopes, which adapts to a rate limit. See pass-pacer.ts. */
-import type { Clock } from '../runtime.ts'
+/** The gap between the requests of a pass, or of one of its scopes, which adapts to a rate limit. See pacer.ts. */
+import type { Clock } from '../../runtime.ts'
 
 /** A 429 or 503 widens the gap between requests, and a success narrows it. It settles where one in four is limited. */
 const GAP_GROWTH = 1.2

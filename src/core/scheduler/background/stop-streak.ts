@@ -1,14 +1,13 @@
 /**
  * Keeps background delivery from using up its backlog in an outage. Most writes survive a failed attempt, but some stop
  * and need a person: see `isStoppedWithoutResult`. The throttle's first delays are too short for those, because every
- * request costs a write. pass-brake.ts does the same for `resume()` and `retryAll`.
+ * request costs a write. pass/brake.ts does the same for `resume()` and `retryAll`.
  */
-import type { Runtime } from '../runtime.ts'
-import type { Origin } from './send-queue.ts'
-import type { Throttle } from '../delivery/throttle.ts'
+import type { Throttle } from '../../delivery/throttle.ts'
+import type { Runtime } from '../../runtime.ts'
+import { MAX_STOPS_IN_A_ROW } from '../outage.ts'
+import type { Origin } from '../outage.ts'
 
-/** This many writes that stop without a result, with no success between them, are taken for an outage. */
-export const MAX_STOPS_IN_A_ROW = 3
 /** Two minutes of an outage then cost four writes at most, besides the ten or so that are sent before it is noticed. */
 const MIN_PAUSE_MS = 25_000
 const PAUSE_JITTER_MS = 10_000

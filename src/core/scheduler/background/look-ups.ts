@@ -2,15 +2,15 @@
  * The look-ups of `start()`, which take `accepted` and `unknown` entries to their end. A start or wake-up asks about all
  * of them. After that, an entry is looked up the less often the older it is; see `LookUpSchedule`.
  */
-import { forEachConcurrent } from '../async.ts'
-import type { DeliveryContext } from '../delivery/context.ts'
-import { needsEvidence, reconcileEntry } from '../delivery/evidence.ts'
-import { getPageSize } from '../journal/journal.ts'
-import type { Page } from '../journal/store.ts'
-import type { JournalEntry } from '../model/entry.ts'
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../model/time.ts'
-import type { LookUpFinding } from '../receiver/receiver.ts'
-import type { Clock } from '../runtime.ts'
+import { forEachConcurrent } from '../../async.ts'
+import type { DeliveryContext } from '../../delivery/context.ts'
+import { needsEvidence, reconcileEntry } from '../../delivery/evidence.ts'
+import { getPageSize } from '../../journal/journal.ts'
+import type { Page } from '../../journal/store.ts'
+import type { JournalEntry } from '../../model/entry.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../model/time.ts'
+import type { LookUpFinding } from '../../receiver/receiver.ts'
+import type { Clock } from '../../runtime.ts'
 
 /** Longer than the slowest bank debit takes. An older entry has been abandoned, or has an alert. */
 const MAX_REPEAT_AGE_MS = 35 * DAY_MS

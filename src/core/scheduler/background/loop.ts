@@ -5,30 +5,28 @@
  * send-queue.ts sets the order, and throttle.ts the concurrency and the delays. Scans of the journal fill the queue,
  * while attempts go on.
  */
-import { raceDeadline, WAIT_ENDED } from '../async.ts'
-import { exponentialMs } from '../backoff.ts'
-import type { Cursor } from '../journal/store.ts'
-import { getExpiryMs, isDeliverable, isSettledByResponse, isStoppedWithoutResult } from '../model/entry.ts'
-import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
-import { HOUR_MS, MINUTE_MS } from '../model/time.ts'
-import { BacklogLimit } from '../delivery/backlog-limit.ts'
-import type { WaitBudget } from '../delivery/waiters.ts'
-import type { DeliveryRegistry } from '../delivery/delivery-registry.ts'
-import type { DeliveryContext } from '../delivery/context.ts'
-import { isNetworkFailure } from '../delivery/network-pause.ts'
-import { getOrigin, SendQueue } from './send-queue.ts'
-import type { QueueItem } from './send-queue.ts'
-import { JournalScan } from './journal-scan.ts'
+import { raceDeadline, WAIT_ENDED } from '../../async.ts'
+import { exponentialMs } from '../../backoff.ts'
+import { BacklogLimit } from '../../delivery/backlog-limit.ts'
+import type { DeliveryContext } from '../../delivery/context.ts'
+import type { DeliveryRegistry } from '../../delivery/delivery-registry.ts'
+import { OVERRIDES } from '../../delivery/failure-kinds.ts'
+import type { Lane } from '../../delivery/failure-kinds.ts'
+import { isNetworkFailure } from '../../delivery/network-pause.ts'
+import type { WaitBudget } from '../../delivery/waiters.ts'
+import type { Cursor } from '../../journal/store.ts'
+import { getExpiryMs, isDeliverable, isSettledByResponse, isStoppedWithoutResult } from '../../model/entry.ts'
+import type { DeliverableEntry, JournalEntry } from '../../model/entry.ts'
+import { HOUR_MS, MINUTE_MS } from '../../model/time.ts'
+import { JournalScan } from '../journal-scan.ts'
+import { getOrigin } from '../outage.ts'
+import { SkipReporter } from '../skipped-entries.ts'
 import { LookUpQueue, LookUpSchedule } from './look-ups.ts'
-import { SkipReporter } from './skipped-entries.ts'
+import { getNextPollMs, MIN_POLL_INTERVAL_MS, POLL_INTERVAL_MS } from './poll.ts'
+import { SendQueue } from './send-queue.ts'
+import type { QueueItem } from './send-queue.ts'
 import { StopStreak } from './stop-streak.ts'
-import { OVERRIDES } from '../delivery/failure-kinds.ts'
-import type { Lane } from '../delivery/failure-kinds.ts'
 
-/** Scan the journal this often even if nothing is due, because other processes may have added entries. */
-export const POLL_INTERVAL_MS = 30_000
-/** The minimum time between two scans. */
-const MIN_POLL_INTERVAL_MS = 250
 /**
  * How long a serverless host is asked (with `waitUntil`) to keep running, so that a new entry can be retried. This
  * stays below the 30 s after which Cloudflare stops a Worker that has sent its response.
@@ -574,11 +572,6 @@ export class BackgroundDelivery {
     this.#halt.abort()
     this.#notify()
   }
-}
-
-/** Clients align their polls to the same moment, so that they share one query that counts the open entries. */
-function getNextPollMs(nowMs: number): number {
-  return nowMs + POLL_INTERVAL_MS - (nowMs % POLL_INTERVAL_MS)
 }
 
 function getLane({ attempts }: QueueItem): Lane {

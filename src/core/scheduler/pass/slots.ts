@@ -2,13 +2,13 @@
  * Divides the concurrency of a pass between charges and other writes. A charge expires after an hour, so it cannot wait
  * behind a backlog of older usage. But if charges always went first, a broken charge route would keep usage unsent.
  */
-import { isLimitResponse } from '../delivery/failure-kinds.ts'
-import { CHARGE_SEND_BEFORE_MS } from '../model/builtin-writes.ts'
-import { isSettledByResponse } from '../model/entry.ts'
-import type { JournalEntry } from '../model/entry.ts'
-import type { Clock } from '../runtime.ts'
+import { isLimitResponse } from '../../delivery/failure-kinds.ts'
+import { CHARGE_SEND_BEFORE_MS } from '../../model/builtin-writes.ts'
+import { isSettledByResponse } from '../../model/entry.ts'
+import type { JournalEntry } from '../../model/entry.ts'
+import type { Clock } from '../../runtime.ts'
 
-/** Well below the number of 429s and 503s at which pass-pacer.ts slows down all writes. */
+/** Well below the number of 429s and 503s at which pacer.ts slows down all writes. */
 const MAX_LIMITED_CHARGES = 8
 
 /** An entry that waits for a slot. Times are wall times. */

@@ -1,0 +1,17 @@
+/** What `start()` and `resume()` both use to tell an outage from the fault of one route or customer. */
+import type { JournalEntry } from '../model/entry.ts'
+import type { JsonValue } from '../model/json.ts'
+
+/** This many writes that stop without a result, with no success between them, are taken for an outage. */
+export const MAX_STOPS_IN_A_ROW = 3
+
+/** What a fault can be limited to. */
+export interface Origin {
+  readonly kind: string
+  readonly customer: JsonValue
+}
+
+/** The customer is the write's customer or account, or else its meter. It is `null` if the write names none. */
+export function getOrigin({ kind, subject, expected }: JournalEntry): Origin {
+  return { kind, customer: expected['customer'] ?? expected['account'] ?? subject }
+}

@@ -1,0 +1,35 @@
+/** The options of one pass, and the limits that end it. */
+import { raceDeadline } from '../../async.ts'
+import { JournalUnavailableError } from '../../errors.ts'
+import type { Journal } from '../../journal/journal.ts'
+import type { ResumeProgress } from './summary.ts'
+
+/** The options of `resume()`, validated. */
+export interface PassPlan {
+  /** The time limit for each entry, and separately for all look-ups together. */
+  readonly deadlineMs: number
+  /** The end of the whole pass, in monotonic time. */
+  readonly endsAtMs: number
+  readonly signal: AbortSignal | undefined
+  readonly skipOpenBatches: boolean
+  readonly onProgress: ((progress: ResumeProgress) => void) | undefined
+}
+
+export function isPassOver({ clock, closing }: Journal, { endsAtMs, signal }: PassPlan): boolean {
+  return closing.aborted || signal?.aborted === true || clock.monotonicMs() >= endsAtMs
+}
+
+/**
+ * Waits for the count of open entries, without which a pass has no true summary. It gets a second even if the pass has
+ * less.
+ *
+ * @throws {JournalUnavailableError} the time limit ended first
+ */
+export async function waitForCount<T>({ clock }: Journal, counting: Promise<T>, { endsAtMs }: PassPlan): Promise<T> {
+  const open = await raceDeadline(clock, counting, Math.max(endsAtMs, clock.monotonicMs() + 1000))
+  if (open) return open
+
+  throw new JournalUnavailableError('The journal did not respond within timeLimitMs. Nothing was sent.', {
+    fault: 'timeout',
+  })
+}

@@ -1,0 +1,81 @@
+/** The entry point of a client's `resume()`. tenants/resume-scopes.ts takes many passes through the same steps. */
+import type { DeliveryContext } from '../../delivery/context.ts'
+import type { DeliveryRegistry } from '../../delivery/delivery-registry.ts'
+import type { Throttle } from '../../delivery/throttle.ts'
+import { callListener } from '../../events.ts'
+import type { SkipReporter } from '../skipped-entries.ts'
+import { PassBrake } from './brake.ts'
+import { PassPacer } from './pacer.ts'
+import type { PassLimits } from './pacer.ts'
+import { Pass, testBraked } from './pass.ts'
+import { waitForCount } from './plan.ts'
+import type { PassPlan } from './plan.ts'
+import type { ResumeProgress, ResumeSummary } from './summary.ts'
+
+/** Runs `resume()`. Concurrent calls share one pass, unless a call has a limit of its own. */
+export class ResumeRunner {
+  /** Set if the passes of several clients are one run, as on the command line. */
+  sharedBrake: PassBrake | undefined
+  readonly #context: DeliveryContext
+  readonly #deliveries: DeliveryRegistry
+  readonly #skipped: SkipReporter
+  #running: Promise<ResumeSummary> | undefined
+  readonly #listeners = new Set<(progress: ResumeProgress) => void>()
+
+  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, skipped: SkipReporter) {
+    this.#context = context
+    this.#skipped = skipped
+    this.#deliveries = deliveries
+  }
+
+  get throttle(): Throttle {
+    return this.#context.throttle
+  }
+
+  async run(plan: PassPlan): Promise<ResumeSummary> {
+    if (plan.signal || plan.endsAtMs < Infinity || plan.skipOpenBatches) return await this.#resume(plan)
+
+    if (plan.onProgress) this.#listeners.add(plan.onProgress)
+    const onProgress = (progress: ResumeProgress): void => {
+      for (const listener of this.#listeners) callListener(listener, progress)
+    }
+
+    this.#running ??= this.#resume({ ...plan, onProgress }).finally(() => {
+      this.#running = undefined
+      this.#listeners.clear()
+    })
+    return await this.#running
+  }
+
+  createPacer(limits: PassLimits): PassPacer {
+    const pacer = new PassPacer(this.#context.journal.clock, limits)
+    pacer.recordEarlierSuccess(this.throttle.successBeganAtMs, this.throttle.lastServed)
+    return pacer
+  }
+
+  createBrake(): PassBrake {
+    return this.sharedBrake ?? new PassBrake()
+  }
+
+  createPass(plan: PassPlan, pacer: PassPacer, brake: PassBrake): Pass {
+    return new Pass(this.#context, this.#deliveries, plan, pacer, brake)
+  }
+
+  async #resume(plan: PassPlan): Promise<ResumeSummary> {
+    const { journal, warnings } = this.#context
+    const open = await waitForCount(journal, journal.countOpen(), plan)
+    const checking = warnings.checkOtherEndpoints(journal, open, journal.place.scope)
+
+    const pass = this.createPass(plan, this.createPacer(plan), this.createBrake())
+    try {
+      await pass.tryEach()
+      await pass.retry()
+      while (await testBraked([pass], this.#context.receiver.runtime.random)) await pass.retryBraked()
+    } finally {
+      pass.end()
+    }
+
+    await checking
+    return pass.summarize(open, this.#skipped)
+  }
+}
