@@ -96,9 +96,24 @@ export class Throttle implements ServerHealth {
     return Math.max(this.#changedAtMs, this.#runtime.nowMs() - HOUR_MS)
   }
 
+  /** Whether neither lane is backing off. */
+  get isHealthy(): boolean {
+    return !this.isBackingOff('first') && !this.isBackingOff('retry')
+  }
+
+  /** Whether failures have raised the lane's delay, and successes have not yet brought it back down. */
+  isBackingOff(lane: Lane): boolean {
+    return this[lane].exponent > 0
+  }
+
+  /** Whether the lane sends one entry at a time, which it does in a backoff and for some successes after it. */
+  isSerial(lane: Lane): boolean {
+    return this[lane].serialLeft > 0
+  }
+
   /** Whether the lane's entries are sent with a delay between them. */
   isSlow(lane: Lane): boolean {
-    return this[lane].serialLeft > 0 || this.#runtime.monotonicMs() < this.#spreadUntilMs
+    return this.isSerial(lane) || this.#runtime.monotonicMs() < this.#spreadUntilMs
   }
 
   /** How long until the lane may begin an attempt; `Infinity` if it has no free slot. */

@@ -35,6 +35,7 @@ export class StopStreak {
   #suspects: Origin[] = []
   /** `untilMs` is monotonic. `succeededAtMs` is the last success before the pause, and any other ends it. */
   #pause: { readonly untilMs: number; readonly succeededAtMs: number } | undefined
+  #isWary = false
 
   constructor(throttle: Throttle, runtime: Runtime) {
     this.#throttle = throttle
@@ -45,6 +46,18 @@ export class StopStreak {
   get waitMs(): number {
     const untilMs = this.#pause?.succeededAtMs === this.#throttle.succeededAtMs ? this.#pause.untilMs : 0
     return Math.max(untilMs - this.#runtime.monotonicMs(), this.shared?.getWaitMs() ?? 0)
+  }
+
+  /**
+   * Set from a streak of stops until its pause is over and no first attempt is due. Writes that resemble the stopped ones go
+   * last meanwhile, because each return to them would cost a pause.
+   */
+  get isWary(): boolean {
+    return this.#isWary
+  }
+
+  updateWariness(isFirstAttemptDue: boolean): void {
+    this.#isWary &&= isFirstAttemptDue || this.waitMs > 0
   }
 
   /**
@@ -73,6 +86,7 @@ export class StopStreak {
     if (this.#stopsAtMs.length < MAX_STOPS_IN_A_ROW) return false
 
     this.#pause = { untilMs: this.#runtime.monotonicMs() + drawPauseMs(this.#runtime), succeededAtMs }
+    this.#isWary = true
     return true
   }
 
