@@ -32,6 +32,13 @@ export function orderFairly<T extends Waiting>(items: readonly T[]): T[] {
   return interleave(items, byRealAttempt)
 }
 
+/** The entry with the fewest attempts, which is most likely a good one, alternates with the order of `orderFairly`. */
+export function orderRetries<T extends Waiting & { readonly attempts: number }>(items: readonly T[]): T[] {
+  const fair = orderFairly([...items].sort((a, b) => a.sinceMs - b.sinceMs))
+  const byAttempts = [...fair].sort((a, b) => a.attempts - b.attempts)
+  return interleave(fair, byAttempts)
+}
+
 /** Takes from both lists in turn. An item that is in both keeps its earlier place. */
 export function interleave<T>(first: readonly T[], second: readonly T[]): T[] {
   return [...new Set([...first.flatMap((item, index) => [item, second[index] ?? item]), ...second])]

@@ -7,10 +7,8 @@
 import { forEachConcurrent, raceDeadline } from '../../async.ts'
 import type { DeliveryContext } from '../../delivery/context.ts'
 import type { DeliveryRegistry } from '../../delivery/delivery-registry.ts'
-import { NO_LOOK_UPS, reconcileWithDialects } from '../../delivery/evidence.ts'
-import type { ReconcileSummary } from '../../delivery/evidence.ts'
 import { isLimitResponse, wasAskedToWait } from '../../delivery/failure-kinds.ts'
-import { callListener } from '../../events.ts'
+import type { DeliveryResult } from '../../delivery/waiters.ts'
 import type { OpenCount } from '../../journal/store.ts'
 import { getExpiryMs, isDeliverable } from '../../model/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../../model/entry.ts'
@@ -18,15 +16,19 @@ import { JournalScan } from '../journal-scan.ts'
 import type { EntryPages } from '../journal-scan.ts'
 import type { SkipReporter } from '../skipped-entries.ts'
 import { getCustomerGroup } from './brake.ts'
-import type { CustomerGroup, PassBrake } from './brake.ts'
-import { getWaiting, interleave, orderFairly } from './order.ts'
+import type { CustomerGroup, PassBrake, Release } from './brake.ts'
+import { getWaiting, orderRetries } from './order.ts'
 import type { Waiting } from './order.ts'
-import type { PassPacer } from './pacer.ts'
+import type { PassPacer, Turn } from './pacer.ts'
+import { decidePlacement } from './placement.ts'
+import type { Round } from './placement.ts'
 import { isPassOver } from './plan.ts'
 import type { PassPlan } from './plan.ts'
+import { PassReconciler } from './reconciler.ts'
 import { isUrgent, PassSlots } from './slots.ts'
-import { addUp, sumDeliverable } from './summary.ts'
+import { sumDeliverable } from './summary.ts'
 import type { ResumeSummary } from './summary.ts'
+import { Tally } from './tally.ts'
 
 /** An entry that the pass has not finished. */
 interface Item extends Waiting {
@@ -41,15 +43,9 @@ interface Item extends Waiting {
   sent: number
   /** Set after a failed attempt: when its retry is due, in monotonic time. */
   retryAtMs?: number | undefined
-  /** Whether it is still owed the retries of a call. */
+  /** Set while it is rate-limited: whether it is still owed the retries of a call. */
   canRetry?: boolean
 }
-
-/**
- * What a round gives each entry: its first attempt, one more after a rate limit, or the rest of a call's attempts.
- * A `test` is one attempt in spite of the brake.
- */
-type Round = 'first' | 'paced' | 'rest' | 'test'
 
 /** Beyond this many waiting entries, the pass keeps only keys in memory, and reads each entry again before sending it. */
 const MAX_KEPT_ENTRIES = 1000
@@ -66,7 +62,8 @@ export class Pass {
   readonly #brake: PassBrake
   readonly #slots: PassSlots
   readonly #scan: JournalScan
-  readonly #counts = { succeeded: 0, accepted: 0, rejected: 0, canceled: 0, unknown: 0, waiting: 0, failed: 0 }
+  readonly #tally: Tally
+  readonly #reconciler: PassReconciler
   /** Entries that wait for a retry, another client or the platform's `online`. */
   readonly #later: Item[] = []
   /** Entries whose last attempt got a 429 or 503. */
@@ -79,10 +76,6 @@ export class Pass {
   readonly #braked: { readonly item: Item; readonly group: CustomerGroup }[] = []
   /** The pause's count of responses when first attempts were last begun. */
   #responses = 0
-  readonly #lookedUp = new Set<string>()
-  #lookUps: ReconcileSummary | undefined
-  #found = 0
-  #done = 0
   /** How often credentials were missing since the last attempt. */
   #credentialFailures = 0
   /** How many of the two listings, of charges and of other writes, have not been read to their end. */
@@ -105,9 +98,11 @@ export class Pass {
     this.#plan = plan
     this.#pacer = pacer
     this.#brake = brake
+
     this.#slots = new PassSlots(context.journal.clock, context.throttle.maxConcurrency)
     this.#scan = new JournalScan(context)
-    if (context.receiver.hasLookUps) this.#lookUps = NO_LOOK_UPS
+    this.#tally = new Tally(plan.onProgress)
+    this.#reconciler = new PassReconciler(context, plan, () => this.#isOver)
   }
 
   /**
@@ -118,16 +113,19 @@ export class Pass {
   async tryEach(): Promise<void> {
     const { endsAtMs, signal } = this.#plan
     this.#deliveries.pause.reset(true)
+
     // A pass that always reaches its limit would never get to look-ups that wait for the deliveries.
-    const isLimited = endsAtMs < Infinity || signal !== undefined
-    await Promise.all([this.#waitForRound(this.#sendBacklog()), isLimited && this.#lookUp()])
+    const canBeCutOff = endsAtMs < Infinity || signal !== undefined
+    await Promise.all([this.#waitForRound(this.#sendBacklog()), canBeCutOff && this.#reconciler.lookUp()])
     await this.#releaseHeld()
-    if (!isLimited || this.#counts.accepted + this.#counts.unknown > 0) await this.#lookUp()
+
+    if (!canBeCutOff || this.#tally.needingEvidence > 0) await this.#reconciler.lookUp()
   }
 
   /** Gives the entries that are still open the rest of their attempts and time. */
   async retry(): Promise<void> {
-    const needingEvidence = this.#counts.accepted + this.#counts.unknown
+    const needingEvidence = this.#tally.needingEvidence
+
     while (!this.#isOver) {
       const paced: Item[] = []
       for (const item of this.#limited.splice(0)) {
@@ -137,11 +135,13 @@ export class Pass {
         else this.#limited.push(item)
       }
       if (paced.length + this.#later.length === 0) break
+
       await this.#forEach(paced, 'paced')
       await this.#forEach(this.#later.splice(0), 'rest')
       await this.#releaseHeld()
     }
-    if (this.#counts.accepted + this.#counts.unknown > needingEvidence) await this.#lookUp()
+
+    if (this.#tally.needingEvidence > needingEvidence) await this.#reconciler.lookUp()
   }
 
   /** Whether to call `retry` again, because the success of another scope has shown that entries were rate-limited. */
@@ -151,25 +151,20 @@ export class Pass {
 
   /** Lists the ways to test the server with an entry that the brake has left out. Each resolves with whether it works. */
   listTests(isLastResort: boolean): (() => Promise<boolean>)[] {
-    const countSettled = (): number => this.#counts.succeeded + this.#counts.accepted + this.#counts.rejected
     const candidates = this.#isOver ? [] : this.#braked.filter(({ group }) => this.#brake.canTest(group, isLastResort))
+
     return candidates.map((braked) => async () => {
-      const before = countSettled()
+      const before = this.#tally.settledByResponse
       this.#braked.splice(this.#braked.indexOf(braked), 1)
       await this.#forEach([braked.item], 'test')
-      return countSettled() > before
+      return this.#tally.settledByResponse > before
     })
   }
 
   /** Offers the brake the entries that it has left out once more. The newest go first, because the bad ones are old. */
   async retryBraked(): Promise<void> {
-    await this.#forEach(
-      this.#braked
-        .splice(0)
-        .map(({ item }) => item)
-        .reverse(),
-      'first',
-    )
+    const items = this.#braked.splice(0).map(({ item }) => item)
+    await this.#forEach(items.reverse(), 'first')
     await this.#releaseHeld()
     await this.retry()
   }
@@ -178,8 +173,7 @@ export class Pass {
   end(): void {
     const left = this.#held.length + this.#limited.length + this.#braked.length
     this.#isEnded = true
-    this.#counts.waiting += left
-    this.#reportProgress(left)
+    this.#tally.finish('waiting', left)
     this.#handBack?.()
   }
 
@@ -187,19 +181,19 @@ export class Pass {
   summarize(open: readonly OpenCount[], skipped: SkipReporter): ResumeSummary {
     const { journal } = this.#context
     const { endpoint, scope } = journal.place
-    const counts = this.#counts
     const before = (...states: OpenCount['state'][]): number => journal.sumCounts(open, states)
+
     const isScanned = this.#listingsLeft === 0
     if (isScanned) skipped.reportScan(this.#scan, open)
-    const total = Math.max(this.#found, isScanned ? 0 : before('pending', 'sending'))
+
+    const counts = this.#tally.sum(isScanned ? 0 : before('pending', 'sending'))
+    const lookUps = this.#reconciler.summary
     return {
-      total,
       ...counts,
-      waiting: counts.waiting + total - this.#done,
       unreadable: this.#scan.unreadable,
       needEvidence: { accepted: before('accepted') + counts.accepted, unknown: before('unknown') + counts.unknown },
       elsewhere: sumDeliverable(open).filter((group) => group.endpoint !== endpoint || group.scope !== scope),
-      ...(this.#lookUps && { lookUps: this.#lookUps }),
+      ...(lookUps && { lookUps }),
     }
   }
 
@@ -232,54 +226,57 @@ export class Pass {
 
   /**
    * Yields the entries in batches. Those that were never attempted are sent while the journal is being read, and so are
-   * those that have waited for longer than they have left. Among the other retries, the entry with the fewest attempts,
-   * which is most likely a good one, alternates with the order of `orderFairly`.
+   * those that have waited for longer than they have left. The other retries follow.
    */
   async *#listInSendOrder(pages: EntryPages): AsyncGenerator<Item[]> {
-    const { journal, receiver } = this.#context
+    const { journal } = this.#context
     const retries: Item[] = []
-    const takeRetries = (): Item[] => {
-      const fair = orderFairly(retries.splice(0).sort((a, b) => a.sinceMs - b.sinceMs))
-      return interleave(
-        fair,
-        [...fair].sort((a, b) => a.attempts - b.attempts),
-      )
-    }
     // If the journal is too slow to be read in time, start with the entries that are known.
     const readUntilMs = (journal.clock.monotonicMs() + this.#plan.endsAtMs) / 2
+
     for await (const page of pages) {
-      const ready: Item[] = []
-      const nowMs = journal.clock.nowMs()
-      this.#found += page.length
-      if (page.length > 0) this.#reportProgress(0)
-      this.#context.extension.observe(page)
-      for (const entry of page) {
-        const isOpenBatch = entry.attemptsBegun === 0 && entry.notBeforeMs > nowMs
-        if (!receiver.findDefinition(entry) || (isOpenBatch && this.#plan.skipOpenBatches)) {
-          this.#finish('waiting')
-          continue
-        }
-        this.#deliveries.pause.observe(entry)
-        const { key, attemptsBegun: attempts } = entry
-        const kept = retries.length < MAX_KEPT_ENTRIES ? entry : undefined
-        const item = {
-          key,
-          ...getWaiting(entry),
-          attempts,
-          expiryMs: getExpiryMs(entry),
-          entry: kept,
-          spentMs: 0,
-          sent: 0,
-        }
-        if (attempts === 0 || isUrgent(item, nowMs)) ready.push(item)
-        else retries.push(item)
-      }
-      yield ready
-      if (journal.clock.monotonicMs() >= readUntilMs) yield takeRetries()
+      yield this.#sortPage(page, retries)
+      if (journal.clock.monotonicMs() >= readUntilMs) yield orderRetries(retries.splice(0))
       if (this.#isOver) return
     }
+
     if (!this.#isOver) this.#listingsLeft -= 1
-    yield takeRetries()
+    yield orderRetries(retries.splice(0))
+  }
+
+  /** Returns the page's entries that are sent at once, and adds those that can wait to `retries`. */
+  #sortPage(page: readonly DeliverableEntry[], retries: Item[]): Item[] {
+    const { journal, receiver } = this.#context
+    const ready: Item[] = []
+    const nowMs = journal.clock.nowMs()
+    this.#tally.addFound(page.length)
+    this.#context.extension.observe(page)
+
+    for (const entry of page) {
+      const isOpenBatch = entry.attemptsBegun === 0 && entry.notBeforeMs > nowMs
+      if (!receiver.findDefinition(entry) || (isOpenBatch && this.#plan.skipOpenBatches)) {
+        this.#tally.finish('waiting')
+        continue
+      }
+
+      this.#deliveries.pause.observe(entry)
+      const { key, attemptsBegun: attempts } = entry
+      const kept = retries.length < MAX_KEPT_ENTRIES ? entry : undefined
+      const item = {
+        key,
+        ...getWaiting(entry),
+        attempts,
+        expiryMs: getExpiryMs(entry),
+        entry: kept,
+        spentMs: 0,
+        sent: 0,
+      }
+
+      if (attempts === 0 || isUrgent(item, nowMs)) ready.push(item)
+      else retries.push(item)
+    }
+
+    return ready
   }
 
   /** Tries the held entries again for as long as the server has responded since they were held back. */
@@ -308,7 +305,7 @@ export class Pass {
       if (!this.#isOver) await this.#deliver(item, round)
     } catch {
       // The failure was emitted as an event. Continue with the other entries.
-      if (!this.#isOver) this.#finish('failed')
+      if (!this.#isOver) this.#tally.finish('failed')
     }
   }
 
@@ -317,102 +314,106 @@ export class Pass {
     if (!this.#isOver) this.#handBack ??= this.#deliveries.takeQueued?.(this.#beganAtMs)
   }
 
+  /** One entry's turn: it is admitted, sent, and placed for a later round if it is still open. */
   async #deliver(item: Item, round: Round): Promise<void> {
-    const { journal, policy, receiver } = this.#context
+    const { journal, receiver } = this.#context
     const { clock } = journal
-    const { deadlineMs, endsAtMs, signal } = this.#plan
-    const isExpired = item.expiryMs <= clock.nowMs()
+
     // An entry that has expired needs no credentials and no request to end.
-    if (this.#credentialFailures >= MAX_CREDENTIAL_FAILURES && !isExpired) return this.#finish('waiting')
+    const isExpired = item.expiryMs <= clock.nowMs()
+    if (this.#credentialFailures >= MAX_CREDENTIAL_FAILURES && !isExpired) return this.#tally.finish('waiting')
+
     // A paced pass takes long, so background delivery or another process may have sent the entry meanwhile.
     const entry = (this.#pacer.hasMetLimit ? undefined : item.entry) ?? (await journal.get(item.key))
-    if (!entry) return this.#finish('waiting')
+    if (!entry) return this.#tally.finish('waiting')
     if (!isDeliverable(entry)) {
       this.#pacer.record({ entry, hasSent: false })
-      return this.#finish(entry.state)
+      return this.#tally.finish(entry.state)
     }
-    if (round === 'rest' && this.#pacer.isOutOfPatience && wasAskedToWait(entry)) return this.#finish('waiting')
+    if (round === 'rest' && this.#pacer.isOutOfPatience && wasAskedToWait(entry)) return this.#tally.finish('waiting')
+
     const release = await this.#brake.admit(entry, receiver, round === 'test')
     if (!release && !isExpired) {
       item.entry = undefined
       return void this.#braked.push({ item, group: getCustomerGroup(entry) })
     }
+
     // Before the wait, or the background retries of many tenants would keep a limit that counts them used up.
     if (this.#pacer.hasMetLimit || isLimitResponse(entry.attempts.at(-1))) this.#takeQueued()
     const turn = await this.#pacer.waitForTurn(entry, journal)
     if (this.#isOver) return release?.(undefined)
+
     await this.#deliveries.waitUntilOpened(entry)
     const beganAtMs = clock.monotonicMs()
+    const result = await this.#send(item, entry, round, beganAtMs, release)
+
+    const isLimited = this.#recordResult(result, turn)
+    this.#place(item, result, round, beganAtMs, isLimited)
+  }
+
+  /** Makes the round's attempts, and then releases the entry's place in the brake. */
+  #send(
+    item: Item,
+    entry: DeliverableEntry,
+    round: Round,
+    beganAtMs: number,
+    release: Release | undefined,
+  ): Promise<DeliveryResult> {
+    const { deadlineMs, endsAtMs, signal } = this.#plan
     const deadlineAtMs = Math.min(endsAtMs, beganAtMs + deadlineMs - item.spentMs)
     const retryAtMs = round === 'paced' ? undefined : item.retryAtMs
-    const left = round === 'rest' ? policy.maxAttempts - item.sent : 1
+    const left = round === 'rest' ? this.#context.policy.maxAttempts - item.sent : 1
+
     const joining = this.#deliveries
       .getOrStart(entry, { retryAtMs })
       .join({ attempts: left, deadlineAtMs, signal, by: round === 'rest' ? 'resume' : 'background' })
     joining.then(release, () => release?.(undefined))
-    const result = await joining
-    const after = result.entry
+    return joining
+  }
+
+  /**
+   * Reports a result to the mechanisms that admit the next entries.
+   *
+   * @returns whether the entry is rate-limited
+   */
+  #recordResult(result: DeliveryResult, turn: Turn): boolean {
     const isLimited = this.#pacer.record(result, turn)
     if (isLimited) this.#takeQueued()
-    if (result.hasSent) this.#slots.record(after)
+
+    if (result.hasSent) this.#slots.record(result.entry)
     if (result.hasSent) this.#credentialFailures = 0
     if (result.lacksCredentials) this.#credentialFailures += 1
-    if (!isDeliverable(after)) return this.#finish(after.state)
+    return isLimited
+  }
+
+  /** Counts the entry as finished, or puts it into the list from which a later round takes it. */
+  #place(item: Item, result: DeliveryResult, round: Round, beganAtMs: number, isLimited: boolean): void {
+    const { journal, policy } = this.#context
+    const after = result.entry
+    if (!isDeliverable(after)) return this.#tally.finish(after.state)
+
     item.entry = !isLimited && this.#held.length + this.#later.length < MAX_KEPT_ENTRIES ? after : undefined
     if (result.isHeld) return void this.#held.push(item)
-    item.spentMs += clock.monotonicMs() - beganAtMs
+
+    item.spentMs += journal.clock.monotonicMs() - beganAtMs
     if (result.hasSent) item.sent += 1
     item.retryAtMs = result.retryAtMs
-    // Workers that share a journal divide its entries, and do not wait for each other.
-    const isOfOtherWorker = journal.store.watchDeliverable !== undefined && after.claim !== null
-    // An entry that keeps failing in the same way, through a call and an earlier pass, gets one attempt a pass.
-    const keepsFailing =
-      item.attempts >= 2 * policy.maxAttempts && after.attempts.at(-1)?.status === after.attempts.at(-2)?.status
-    const canRetry = result.hasSent
-      ? result.retryAtMs !== undefined && !keepsFailing
-      : result.isBlocked && !isOfOtherWorker
-    const hasTime = item.spentMs < deadlineMs
-    item.canRetry = canRetry === true && hasTime && round !== 'rest' && item.sent < policy.maxAttempts
 
-    if (isLimited && hasTime) {
-      this.#limited.push(item)
-      const isExpiringCharge = after.kind === 'charge' && after.state === 'pending'
-      if (isExpiringCharge && result.hasSent && item.sent < policy.maxAttempts) this.#expiringCharges.push(item)
-    } else if (item.canRetry) this.#later.push(item)
-    else this.#finish('waiting')
-  }
-
-  /** Looks up the entries that need evidence, each at most once a pass. */
-  async #lookUp(): Promise<void> {
-    const { journal, receiver, throttle } = this.#context
-    const before = this.#lookUps
-    if (!before || this.#isOver) return
-    const untilMs = journal.clock.monotonicMs() + this.#plan.deadlineMs
-
-    // A form whose rest ends during the pass has to be listed, or it would wait for the next pass.
-    const nowMs = receiver.runtime.nowMs()
-    const period = { fromMs: nowMs, untilMs: nowMs + this.#plan.deadlineMs }
-    const canRest = receiver.settings.dialects.some((dialect) => dialect.isResting !== undefined)
-
-    const looking = reconcileWithDialects(this.#context, {
-      skipResting: canRest ? period : undefined,
-      concurrency: throttle.maxConcurrency,
-      isOver: () => this.#isOver || journal.clock.monotonicMs() >= untilMs,
-      lookedUp: this.#lookedUp,
-      onProgress: (summary) => (this.#lookUps = addUp(before, [summary])),
+    const placement = decidePlacement(result, {
+      round,
+      earlierAttempts: item.attempts,
+      sent: item.sent,
+      maxAttempts: policy.maxAttempts,
+      hasTime: item.spentMs < this.#plan.deadlineMs,
+      isLimited,
+      isJournalShared: journal.store.watchDeliverable !== undefined,
     })
-    await raceDeadline(journal.clock, looking, this.#plan.endsAtMs, this.#plan.signal)
-  }
+    if (placement.kind === 'waiting') return this.#tally.finish('waiting')
+    if (placement.kind === 'later') return void this.#later.push(item)
 
-  #finish(result: Exclude<JournalEntry['state'], DeliverableEntry['state']> | 'waiting' | 'failed'): void {
-    this.#counts[result] += 1
-    this.#reportProgress(1)
-  }
-
-  #reportProgress(finished: number): void {
-    const { onProgress } = this.#plan
-    this.#done += finished
-    if (onProgress) callListener(onProgress, { done: this.#done, found: this.#found })
+    item.canRetry = placement.canRetry
+    this.#limited.push(item)
+    if (placement.isExpiringCharge) this.#expiringCharges.push(item)
   }
 }
 

@@ -1,0 +1,45 @@
+/** The look-ups of one pass, which settle `accepted` and `unknown` entries. */
+import { raceDeadline } from '../../async.ts'
+import type { DeliveryContext } from '../../delivery/context.ts'
+import { NO_LOOK_UPS, reconcileWithDialects } from '../../delivery/evidence.ts'
+import type { ReconcileSummary } from '../../delivery/evidence.ts'
+import type { PassPlan } from './plan.ts'
+import { addUp } from './summary.ts'
+
+export class PassReconciler {
+  /** Absent if the dialect has no look-up. */
+  summary: ReconcileSummary | undefined
+  readonly #lookedUp = new Set<string>()
+  readonly #context: DeliveryContext
+  readonly #plan: PassPlan
+  readonly #isOver: () => boolean
+
+  constructor(context: DeliveryContext, plan: PassPlan, isOver: () => boolean) {
+    this.#context = context
+    this.#plan = plan
+    this.#isOver = isOver
+    if (context.receiver.hasLookUps) this.summary = NO_LOOK_UPS
+  }
+
+  /** Looks up the entries that need evidence, each at most once a pass. */
+  async lookUp(): Promise<void> {
+    const { journal, receiver, throttle } = this.#context
+    const before = this.summary
+    if (!before || this.#isOver()) return
+    const untilMs = journal.clock.monotonicMs() + this.#plan.deadlineMs
+
+    // A form whose rest ends during the pass has to be listed, or it would wait for the next pass.
+    const nowMs = receiver.runtime.nowMs()
+    const period = { fromMs: nowMs, untilMs: nowMs + this.#plan.deadlineMs }
+    const canRest = receiver.settings.dialects.some((dialect) => dialect.isResting !== undefined)
+
+    const looking = reconcileWithDialects(this.#context, {
+      skipResting: canRest ? period : undefined,
+      concurrency: throttle.maxConcurrency,
+      isOver: () => this.#isOver() || journal.clock.monotonicMs() >= untilMs,
+      lookedUp: this.#lookedUp,
+      onProgress: (summary) => (this.summary = addUp(before, [summary])),
+    })
+    await raceDeadline(journal.clock, looking, this.#plan.endsAtMs, this.#plan.signal)
+  }
+}
