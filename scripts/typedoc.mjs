@@ -1,5 +1,5 @@
 // A typedoc plugin that arranges the API reference. docs/.vitepress/modules.json lists its modules by group.
-// topics.json beside it splits the main module into pages, by the paths in src/core/ that its exports come from.
+// topics.json beside it splits the largest modules into pages, by the paths in src/ that their exports come from.
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import {
@@ -23,7 +23,7 @@ const modules = Object.entries(groups).flatMap(([group, summaries]) =>
     return { group, name, summary, source }
   }),
 )
-const MAIN_MODULE = 'billonce'
+const topicPages = Object.values(topics).flatMap((pages) => Object.entries(pages))
 const MAIN_GROUP = 'Main exports'
 // What the reference's first page links to comes first on its module's page.
 const overview = readFileSync(new URL('../docs/.vitepress/reference.md', import.meta.url), 'utf8')
@@ -33,13 +33,13 @@ const mainExports = [...overview.matchAll(/\{@link (\S+)/g)].map(([, target]) =>
 class TopicRouter extends ModuleRouter {
   buildPages(project) {
     // Not earlier, because typedoc resolves `{@link billonce!name}` only while the name is a child of that module.
-    splitByTopic(project.getChildByName([MAIN_MODULE]))
+    for (const name of Object.keys(topics)) splitByTopic(project.getChildByName([name]))
     return super.buildPages(project)
   }
 
   getIdealBaseName(reflection) {
     if (!reflection.kindOf(ReflectionKind.Module)) return super.getIdealBaseName(reflection)
-    return Object.keys(topics).find((page) => topics[page].title === reflection.name) ?? reflection.name
+    return topicPages.find(([, { title }]) => title === reflection.name)?.[0] ?? reflection.name
   }
 }
 
@@ -68,7 +68,7 @@ export function load(app) {
   app.converter.on(Converter.EVENT_RESOLVE_END, ({ project }) => sortGroups(project), -1000)
   app.renderer.on(PageEvent.END, (page) => {
     if (page.model.isProject()) page.contents = foldOtherModules(page.contents)
-    if (page.model.name === MAIN_MODULE) page.contents = listTopics(page.model, app.renderer.router)
+    if (page.model.name in topics) page.contents = listTopics(page.model, app.renderer.router)
   })
   app.renderer.on(RendererEvent.END, ({ project, outputDirectory }) => {
     writeFileSync(join(outputDirectory, 'links.json'), JSON.stringify(listLinkTargets(project, app.renderer.router)))
@@ -80,9 +80,11 @@ function getSourceFile(reflection) {
 }
 
 /** The first topic that matches wins. */
-function findTopic(member) {
-  const file = getSourceFile(member)
-  const topic = Object.values(topics).find(({ sources }) => sources.some((path) => file.startsWith(`src/core/${path}`)))
+function findTopic(module, member) {
+  const file = getSourceFile(member.isReference() ? member.getTargetReflectionDeep() : member)
+  const topic = Object.values(topics[module.name]).find(({ sources }) =>
+    sources.some((path) => file.startsWith(`src/${path}`)),
+  )
   if (!topic)
     throw new Error(`${member.name} is on no page of the reference. Add ${file} to docs/.vitepress/topics.json.`)
   return topic
@@ -90,7 +92,7 @@ function findTopic(member) {
 
 /** Moves the module's exports into one child module for each topic, and keeps their groups and order. */
 function splitByTopic(module) {
-  for (const topic of Object.values(topics)) {
+  for (const topic of Object.values(topics[module.name])) {
     const page = new DeclarationReflection(topic.title, ReflectionKind.Module, module)
     page.comment = new Comment([{ kind: 'text', text: `Import these from [\`${module.name}\`](${module.name}.md).` }])
     page.groups = []
@@ -98,7 +100,7 @@ function splitByTopic(module) {
 
     for (const { title, children } of module.groups) {
       const group = new ReflectionGroup(title, page)
-      group.children = children.filter((member) => findTopic(member) === topic)
+      group.children = children.filter((member) => findTopic(module, member) === topic)
       if (group.children.length === 0) continue
 
       // A module lists its error classes last, but on their own page they are the subject.
@@ -116,10 +118,10 @@ function splitByTopic(module) {
   module.groups = []
 }
 
-/** The main module's own page: each topic, with links to its exports. */
+/** A split module's own page: each topic, with links to its exports. */
 function listTopics(module, router) {
   const sections = module.children.map((topic) => {
-    const links = topic.children.map((member) => `[\`${member.name}\`](${router.getFullUrl(member)})`)
+    const links = topic.children.map((member) => `[\`${member.name}\`](${router.relativeUrl(module, member)})`)
     return `## ${topic.name}\n\n${links.join(', ')}\n`
   })
   return [`# ${module.name}\n`, `${Comment.combineDisplayParts(module.comment.summary)}\n`, ...sections].join('\n')

@@ -10,14 +10,19 @@ import topics from './topics.json' with { type: 'json' }
 
 const root = fileURLToPath(new URL('../../', import.meta.url))
 
-const topicPages = Object.entries(topics).map(([page, { title }]) => ({ text: title, link: `/api/${page}` }))
+const topicPages = new Map(
+  Object.entries<Record<string, { title: string }>>(topics).map(([name, pages]) => [
+    name,
+    Object.entries(pages).map(([page, { title }]) => ({ text: title, link: `/api/${page}` })),
+  ]),
+)
 const reference = Object.entries(modules).map(([group, summaries], index) => ({
   text: group,
   collapsed: index > 0,
   items: Object.keys(summaries).map((name) => ({
     text: name,
     link: `/api/${name}`,
-    ...(name === 'billonce' && { items: topicPages }),
+    items: topicPages.get(name) ?? [],
   })),
 }))
 

@@ -10,7 +10,7 @@ import axe from 'axe-core'
 import * as billonce from 'billonce'
 import { chromium } from 'playwright'
 import type { Browser, Page } from 'playwright'
-import { beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { beforeAll, describe, expect, test } from 'vitest'
 import topics from '../../docs/.vitepress/topics.json' with { type: 'json' }
 import manifest from '../../package.json' with { type: 'json' }
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
@@ -20,21 +20,25 @@ import { blocksOf, textOf } from './markdown.ts'
 
 const site = join(repositoryRoot, 'docs/.vitepress/dist')
 const found = findBrowser('chromium')
+const topicPages = Object.values(topics).flatMap((pages) => Object.entries<{ title: string }>(pages))
 
-/** Starts a server for this test. @returns the URL that it prints */
-async function serve(args: readonly string[], port = 0): Promise<URL> {
+/** Starts a server, and reads the URL that it prints. */
+async function serve(args: readonly string[], port = 0): Promise<{ url: URL } & AsyncDisposable> {
   const child = spawn(process.execPath, [...nodeArguments, ...args], {
     cwd: repositoryRoot,
     env: { PATH: process.env['PATH'], PORT: String(port) },
     stdio: ['pipe', 'pipe', 'inherit'],
   })
   const ended = once(child, 'exit')
-  onTestFinished(async () => {
-    child.kill('SIGINT')
-    await ended
-  })
   const [line] = await Promise.race([once(child.stdout, 'data'), ended])
-  return new URL(/http\S+/.exec(String(line))?.[0] ?? '')
+
+  return {
+    url: new URL(/http\S+/.exec(String(line))?.[0] ?? ''),
+    async [Symbol.asyncDispose]() {
+      child.kill('SIGINT')
+      await ended
+    },
+  }
 }
 
 function launchChromium(): Promise<Browser> {
@@ -50,6 +54,43 @@ async function visit(page: Page, url: string): Promise<void> {
   await page.waitForFunction(() => '__vue_app__' in (document.querySelector('#app') ?? {}))
 }
 
+/** Follows a link from the open page. That is faster than `visit`, because the site's scripts and axe stay loaded. */
+async function navigate(page: Page, path: string): Promise<void> {
+  await page.evaluate((href) => {
+    const link = document.body.appendChild(Object.assign(document.createElement('a'), { href }))
+    link.click()
+    link.remove()
+  }, `/${path}`)
+
+  // VitePress gives the content a class that it derives from the URL.
+  const name = path.replace(/(index)?\.html$/, '').replaceAll(/[./]/g, '_')
+  const content = path === '404.html' ? '.NotFound' : `.vp-doc:is(._${name}, ._${name}index)`
+  await page.waitForFunction((selector) => document.querySelector(selector) !== null, content)
+}
+
+/** Runs in the page, after `axe.source`. */
+async function findViolations(): Promise<axe.Result[]> {
+  // Highlighted code has thousands of tokens in a few styles, on one background. One word in each style is enough.
+  const styles = new Set<string | null>()
+  for (const token of document.querySelectorAll('pre .line > span')) {
+    const style = token.getAttribute('style')
+    if (styles.has(style)) token.classList.add('repeated')
+    else if (/\w\w/.test(token.textContent)) styles.add(style)
+  }
+
+  const checker = (window as unknown as { axe: typeof axe }).axe
+  checker.configure({
+    rules: [
+      { id: 'color-contrast', selector: '*:not(.repeated)' },
+      { id: 'avoid-inline-spacing', selector: '[style]:not(.repeated)' },
+      // This rule is slow, and its violations are never serious.
+      { id: 'region', enabled: false },
+    ],
+  })
+
+  return (await checker.run({ resultTypes: ['violations'] })).violations
+}
+
 test.each(['scripts/serve-docs.mjs examples/checkout', 'examples/checkout/serve.ts', 'examples/mobile/serve.ts'])(
   '%s falls back to a free port, and listens on loopback only',
   { tags: 'long' },
@@ -57,7 +98,8 @@ test.each(['scripts/serve-docs.mjs examples/checkout', 'examples/checkout/serve.
     await using taken = createServer().listen(0, '127.0.0.1')
     await once(taken, 'listening')
     const { port } = taken.address() as AddressInfo
-    const url = await serve(command.split(' '), port)
+    await using server = await serve(command.split(' '), port)
+    const { url } = server
     expect(url.hostname).toBe('127.0.0.1')
     expect(Number(url.port)).not.toBe(port)
     expect(await (await fetch(url)).text()).toContain('<title>')
@@ -71,12 +113,24 @@ test('the home page shows the first program of the README', () => {
 })
 
 describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
+  let url: URL
+  let browser: Browser
+
   beforeAll(async () => {
     await promisify(execFile)('npm', ['run', 'docs'], { cwd: repositoryRoot, env: { PATH: process.env['PATH'] } })
+
+    const server = await serve(['scripts/serve-docs.mjs'])
+    url = server.url
+    return () => server[Symbol.asyncDispose]()
   }, 600_000)
 
+  beforeAll(async () => {
+    if (!found) return undefined
+    browser = await launchChromium()
+    return () => browser.close()
+  })
+
   test('llms.txt links to every page and to the reference of every subpath', async () => {
-    const url = await serve(['scripts/serve-docs.mjs'])
     const text = await (await fetch(`${url.href}llms.txt`)).text()
     const read = new Map<string, string>()
     for (const [, link = ''] of text.matchAll(/\]\((.+?)\)/g)) {
@@ -87,7 +141,7 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     for (const page of globSync('docs/*.md', { cwd: repositoryRoot })) expect(text).toContain(`(markdown/${page})`)
     const titles = [...read].filter(([link]) => link.includes('/api/')).map(([, page]) => page.split('\n', 1)[0])
     const paths = Object.keys(manifest.exports).filter((path) => !['./package.json', './desk'].includes(path))
-    const topicTitles = Object.values(topics).map(({ title }) => `# ${title}`)
+    const topicTitles = topicPages.map(([, { title }]) => `# ${title}`)
     expect(new Set(titles)).toEqual(new Set([...paths.map((path) => `# billonce${path.slice(1)}`), ...topicTitles]))
   })
 
@@ -96,7 +150,7 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     const listed = textOf('docs/api/billonce.md').match(/(?<=\[`)\w+/g)
     const deprecated = ['forgetfulJournal', 'probeReceiver']
     expect([...(listed ?? []), ...deprecated]).toEqual(expect.arrayContaining(Object.keys(billonce)))
-    expect(Object.keys(topics).flatMap(readNames)).toEqual(listed)
+    expect(Object.keys(topics.billonce).flatMap(readNames)).toEqual(listed)
 
     const errors = Object.keys(billonce).filter((name) => name.endsWith('Error'))
     expect(readNames('client')[0]).toBe('createBillingClient')
@@ -121,11 +175,10 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
   test.runIf(found).each([
     ['options', 'BillingClientOptions', 'api/options'],
     ['CONTRIBUTING', 'JournalStore', 'api/billonce/extend'],
+    ['api/billonce/stripe', 'StripePayments', 'api/stripe-payments'],
     ['api/billonce/checkout', 'CheckoutRoutes', 'api/billonce/checkout'],
   ])('in %s.html, the link to %s opens its section of %s.html', async (from, name, to) => {
-    const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await launchChromium()
-    const page = await browser.newPage()
+    await using page = await browser.newPage()
     await visit(page, `${url.href}${from}.html`)
 
     await page.locator('main').getByRole('link', { name, exact: true }).first().click()
@@ -135,26 +188,23 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     const isAtTop = () =>
       heading.evaluate((element) => {
         const { top } = element.getBoundingClientRect()
-        return top > 64 && top < 300
+        return top > 112 && top < 300
       })
     await expect.poll(isAtTop, { timeout: 20_000 }).toBe(true)
   })
 
-  test.runIf(found)('no page of the main module is longer than 25,000 px', async () => {
-    const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await launchChromium()
-    const page = await browser.newPage({ viewport: { width: 1440, height: 800 } })
+  test.runIf(found)('no page of the main module or of billonce/stripe is longer than 25,000 px', async () => {
+    await using page = await browser.newPage({ viewport: { width: 1440, height: 800 } })
+    await visit(page, url.href)
 
-    for (const name of ['billonce', ...Object.keys(topics)]) {
-      await visit(page, `${url.href}api/${name}.html`)
+    for (const name of [...Object.keys(topics), ...topicPages.map(([topic]) => topic)]) {
+      await navigate(page, `api/${name}.html`)
       expect(await page.evaluate(() => document.body.scrollHeight), name).toBeLessThan(25_000)
     }
   })
 
   test.runIf(found)('on a phone, an option fills the width, and its cells repeat their headings', async () => {
-    const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await launchChromium()
-    const page = await browser.newPage({ viewport: { width: 360, height: 800 } })
+    await using page = await browser.newPage({ viewport: { width: 360, height: 800 } })
 
     for (const path of ['options.html', 'api/options.html']) {
       await visit(page, url.href + path)
@@ -167,39 +217,64 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     }
   })
 
-  test.runIf(found).each([
-    ['charge', 'client', 3],
-    ['retry', 'failures', 3],
-    ['debug', 'troubleshooting', 1],
-    ['browser checkout', 'browser-checkout', 3],
-    ['3-D Secure', 'browser-checkout', 3],
-    ['offline', 'offline', 1],
-    ['outbox', 'postgres', 1],
-    ['Prisma', 'postgres', 1],
-    ['Vercel', 'serverless', 1],
-    ['CORS', 'checkout-page', 1],
-  ])('a search for "%s" has %s.html among its first %i results', async (query, name, count) => {
-    const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await launchChromium()
-    const page = await browser.newPage()
+  describe.runIf(found)('search', () => {
+    let page: Page
+
+    // The tests share the search box, because it takes seconds to load its index.
+    beforeAll(async () => {
+      page = await browser.newPage()
+      await visit(page, url.href)
+      await page.getByRole('button', { name: 'Search' }).click()
+      return () => page.close()
+    })
+
+    test.each([
+      ['charge', 'client', 3],
+      ['retry', 'failures', 3],
+      ['debug', 'troubleshooting', 1],
+      ['browser checkout', 'browser-checkout', 3],
+      ['3-D Secure', 'browser-checkout', 3],
+      ['offline', 'offline', 1],
+      ['outbox', 'postgres', 1],
+      ['Prisma', 'postgres', 1],
+      ['Vercel', 'serverless', 1],
+      ['CORS', 'checkout-page', 1],
+    ])('for "%s" has %s.html among its first %i results', async (query, name, count) => {
+      const input = page.locator('#localsearch-input')
+      const results = page.locator('.VPLocalSearchBox a.result')
+      await input.clear()
+      await results.first().waitFor({ state: 'detached' })
+
+      await input.fill(query)
+      await results.first().waitFor({ timeout: 120_000 })
+      const paths = await results.evaluateAll((links: HTMLAnchorElement[]) => links.map(({ pathname }) => pathname))
+      expect(paths.slice(0, count)).toContain(`/${name}.html`)
+    })
+  })
+
+  test.runIf(found).each([1280, 1440])('a line of 120 characters of code does not wrap at %i px', async (width) => {
+    await using page = await browser.newPage({ viewport: { width, height: 800 } })
     await visit(page, url.href)
-    await page.getByRole('button', { name: 'Search' }).click()
-    await page.locator('#localsearch-input').fill(query)
-    const results = page.locator('.VPLocalSearchBox a.result')
-    await results.first().waitFor({ timeout: 120_000 })
-    const paths = await results.evaluateAll((links: HTMLAnchorElement[]) => links.map(({ pathname }) => pathname))
-    expect(paths.slice(0, count)).toContain(`/${name}.html`)
+
+    const rows = await page
+      .locator('pre .line')
+      .first()
+      .evaluate((line) => {
+        line.textContent = 'x'.repeat(120)
+        return line.getClientRects().length
+      })
+    expect(rows).toBe(1)
   })
 
   test.runIf(found)('clips no code at 1440 px, and no page or table scrolls sideways at 360 px', async () => {
-    const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await launchChromium()
-    const page = await browser.newPage()
+    await using page = await browser.newPage()
     const overflowing: string[] = []
     const paths = globSync(['*.html', '{api,bench,examples}/**/*.html'], { cwd: site })
     expect(paths).toContain('stripe.html')
+    await visit(page, url.href)
+
     for (const path of paths) {
-      await visit(page, url.href + path)
+      await navigate(page, path)
       for (const [width, selector] of [
         [1440, 'html, pre'],
         [360, 'html, table'],
@@ -215,26 +290,24 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
   })
 
   test.runIf(found).each([
-    { colorScheme: 'light', width: 1280 },
-    { colorScheme: 'dark', width: 1280 },
+    // A narrower window hides the outline.
+    { colorScheme: 'light', width: 1440 },
+    { colorScheme: 'dark', width: 1440 },
     { colorScheme: 'light', width: 360 },
   ] as const)('has no serious axe violations in $colorScheme mode at width $width', async ({ colorScheme, width }) => {
-    const url = await serve(['scripts/serve-docs.mjs'])
-    await using browser = await launchChromium()
-    const page = await browser.newPage({ colorScheme, viewport: { width, height: 800 }, reducedMotion: 'reduce' })
+    await using page = await browser.newPage({ colorScheme, viewport: { width, height: 800 }, reducedMotion: 'reduce' })
     const findings: string[] = []
     // The reference pages share one template, so two of them are enough.
     const pages = globSync(['*.html', '{bench,examples}/**/*.html', 'api/{index,billonce/meter}.html'], { cwd: site })
     expect(pages).toContain('testing.html')
+    await visit(page, url.href)
+    await page.evaluate(axe.source)
+
     for (const path of pages) {
-      await visit(page, url.href + path)
+      await navigate(page, path)
       if (path === 'testing.html')
         await page.screenshot({ path: join(repositoryRoot, `test-results/site/${colorScheme}-${width}.png`) })
-      await page.evaluate(axe.source)
-      const violations = await page.evaluate(
-        async () =>
-          (await (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ['violations'] })).violations,
-      )
+      const violations = await page.evaluate(findViolations)
       for (const { id, nodes } of violations.filter(({ impact }) => impact === 'serious' || impact === 'critical'))
         findings.push(...nodes.map(({ html, any }) => `${path}: ${id}: ${html.slice(0, 60)} ${any[0]?.message}`))
     }
