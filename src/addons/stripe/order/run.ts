@@ -57,6 +57,8 @@ const MANAGED_PAYMENTS_ADVICE =
 
 const CHANGING_STEPS: readonly Step['kind'][] = ['update', 'create', 'confirm', 'cancel']
 
+type StepOf<Kind extends Step['kind']> = Extract<Step, { kind: Kind }>
+
 let runs = 0
 
 export class OrderRun {
@@ -160,6 +162,7 @@ export class OrderRun {
     }
   }
 
+  /** Carries out steps until the call has its answer, or has to wait for Stripe or for another call. */
   async #pass(maySend: (step: StripeStep) => boolean): Promise<Pass<OrderAnswer | undefined>> {
     const { order } = this
     const mayRetrieve = this.#waitingPasses % PASSES_PER_RETRIEVE === 0
@@ -168,67 +171,85 @@ export class OrderRun {
       return { kind: 'unclear' }
     }
     this.#waitingPasses = 0
+
     let written: WriteResult = this.#isProbablyNew() ? 'current' : 'stale'
     /** Whether we have waited for a response from Stripe since we last read the journal. */
     let hasWaited = false
     /** Errors to report once the update that they belong to is stored. */
     const errors: string[] = []
-    let hasFailedRetrieve = false
+
     for (let steps = 0; steps < MAX_STEPS; steps += 1) {
       if (written === 'stale') {
         await this.#load()
         hasWaited = false
         errors.length = 0
       }
+
       const situation = this.#describe()
       const step = nextStep(situation)
-      // An order that is assumed to be new has to be inserted before anything is sent or answered.
-      if (!order.isVerified && step.kind !== 'update' && !order.hasStagedUpdate) {
+      if (this.#needsLoadBefore(step)) {
         written = 'stale'
         continue
       }
+
       if (CHANGING_STEPS.includes(step.kind) && !order.isReadOnly)
         await this.#context.callbacks.waitUntilUnlocked(order.operationId)
+
+      if ('error' in step && step.error !== undefined) errors.push(step.error)
       if (step.kind === 'note-unexpected') {
-        if (await order.noteUnexpected(step.payment)) for (const error of [...errors, step.error]) this.#report(error)
+        if (await order.noteUnexpected(step.payment)) for (const error of errors) this.#report(error)
         written = 'stale'
         continue
       }
-      if ('error' in step && step.error !== undefined) errors.push(step.error)
       if (step.kind === 'update') {
         written = await order.stage(await this.#prepareUpdate(step.revision))
         continue
       }
-      written = 'current'
-      if (step.kind === 'finish') {
-        // Reread the journal before answering "not paid": another process may have begun a payment attempt while we
-        // waited for Stripe.
-        const isNo = step.answer ? 'code' in step.answer : this.#request.kind === 'find'
-        if (isNo && hasWaited) written = await order.verify()
-        for (const revision of step.updates) if (written === 'current') written = await order.stage(revision)
-      }
+
       const hasUpdate = order.hasStagedUpdate
-      if (written === 'current') written = await order.flush()
+      written = await (step.kind === 'finish' ? this.#storeBeforeAnswer(step, hasWaited) : order.flush())
       if (written === 'stale') continue
       for (const error of errors.splice(0)) this.#report(error)
+
       if (step.kind === 'finish') return { kind: 'done', value: step.answer }
       // Decide again after a write, so that every request is built from what is stored.
       if (hasUpdate) continue
       if (step.kind === 'wait') this.#waitingPasses = Number(step.on === 'other-call')
       if (step.kind === 'wait' || !maySend(step)) break
-      this.#rejectedRead = undefined
-      const isClear = await this.#send(step, situation)
-      if (!isClear && this.#rejectedRead && !this.#hasReportedRead) {
-        this.#report(this.#rejectedRead)
-        this.#hasReportedRead = true
+
+      if (!(await this.#send(step, situation))) {
+        this.#reportRejectedRead()
+        return this.#endUnclearPass({ hasFailedRetrieve: step.kind === 'retrieve' })
       }
-      hasFailedRetrieve = !isClear && step.kind === 'retrieve'
-      if (!isClear) break
       hasWaited = true
     }
-    if (!this.#mayRetry) return { kind: 'done', value: { status: 'checking' } }
-    this.#forgetUnclear(hasFailedRetrieve)
-    return { kind: 'unclear' }
+
+    return this.#endUnclearPass({ hasFailedRetrieve: false })
+  }
+
+  /** An order that is only assumed to be new has to be inserted or loaded before anything is sent or answered. */
+  #needsLoadBefore(step: Step): boolean {
+    return !this.order.isVerified && step.kind !== 'update' && !this.order.hasStagedUpdate
+  }
+
+  /** Writes the run's last updates. If the result is `stale`, the answer may be wrong and must not be returned. */
+  async #storeBeforeAnswer({ answer, updates }: StepOf<'finish'>, hasWaited: boolean): Promise<WriteResult> {
+    const { order } = this
+
+    // Reread the journal before answering "not paid": another process may have begun a payment attempt while we
+    // waited for Stripe.
+    const isNo = answer ? 'code' in answer : this.#request.kind === 'find'
+    if (isNo && hasWaited && (await order.verify()) === 'stale') return 'stale'
+
+    for (const revision of updates) if ((await order.stage(revision)) === 'stale') return 'stale'
+    return await order.flush()
+  }
+
+  #reportRejectedRead(): void {
+    if (!this.#rejectedRead || this.#hasReportedRead) return
+
+    this.#report(this.#rejectedRead)
+    this.#hasReportedRead = true
   }
 
   /** Whether the journal is unchanged, and what we last read from Stripe still gives no reason to stop waiting. */
@@ -312,8 +333,13 @@ export class OrderRun {
     }
   }
 
-  /** Discards Stripe responses that did not show an outcome, so that the next pass sends those requests again. */
-  #forgetUnclear(hasFailedRetrieve: boolean): void {
+  /**
+   * Ends a pass that has no answer. If a retry is allowed, it discards the responses that did not show an outcome, so
+   * that the next pass sends those requests again.
+   */
+  #endUnclearPass({ hasFailedRetrieve }: { readonly hasFailedRetrieve: boolean }): Pass<OrderAnswer | undefined> {
+    if (!this.#mayRetry) return { kind: 'done', value: { status: 'checking' } }
+
     const facts = this.#facts
     const confirmed = facts.confirmed?.result.kind
     if (confirmed === 'unclear' || confirmed === 'key-conflict') facts.confirmed = undefined
@@ -321,10 +347,13 @@ export class OrderRun {
     // Only a retrieve shows what `expire` has done, so do not repeat it before one has succeeded.
     for (const [id, attempt] of facts.cancels)
       if (!(hasFailedRetrieve && isSessionId(id))) facts.cancels.set(id, { ...attempt, isCurrent: false })
+
+    return { kind: 'unclear' }
   }
 
   /** @returns `false` if the request's outcome is unknown, as after a timeout, so that the run has to wait and retry */
   async #send(step: StripeStep, situation: Situation): Promise<boolean> {
+    this.#rejectedRead = undefined
     try {
       return await this.#ask(step, situation)
     } catch (error) {
@@ -343,89 +372,23 @@ export class OrderRun {
   }
 
   /** Sends one request to Stripe, and records the result in `#facts`, from which `nextStep` decides. */
-  async #ask(step: StripeStep, situation: Situation): Promise<boolean> {
-    const { stripe, search } = this.#context
-    const facts = this.#facts
+  #ask(step: StripeStep, situation: Situation): Promise<boolean> {
     switch (step.kind) {
       case 'create':
-        return await this.#create(step.draft, situation.nowMs)
-      case 'confirm': {
-        const { intentId } = step.ref
-        const result = await stripe.confirm(step.ref, step.card)
-        facts.confirmed = { intentId, tryId: deriveTryId(step.card), result }
-        facts.intents.delete(intentId)
-        if (result.kind === 'accepted' && result.intent) facts.intents.set(intentId, result.intent)
-        if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
-        if ('detail' in result) this.#report(`${result.detail} Nothing was charged.`)
-        return true
-      }
-      case 'cancel': {
-        const { intentId } = step.ref
-        const declineCode = facts.intents.get(intentId)?.declineCode
-        const result = isSessionId(intentId) ? await stripe.expire(step.ref) : await stripe.cancel(step.ref)
-        const before = facts.cancels.get(intentId)
-        const revision = listOpen(situation).find(({ state }) => state.intentId === intentId)
-        // The merchant's own PaymentIntent says nothing about a session, because `checkout` may not have known of it.
-        const isOwn = revision !== undefined && !isMerchantCreated(revision)
-        facts.cancels.set(intentId, {
-          rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
-          detail: result.kind === 'rejected' ? result.detail : before?.detail,
-          isCurrent: true,
-          hasReplaced: before?.hasReplaced === true || (isOwn && result.kind !== 'rejected'),
-        })
-        facts.intents.delete(intentId)
-        if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
-        if (result.kind === 'expired' && isOwn) facts.hasSeenLatest = true
-        if (result.kind !== 'canceled') return true
-        // Keep the earlier decline code, because a canceled PaymentIntent may no longer show why its last card was
-        // declined.
-        facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })
-        facts.hasSeenLatest ||= isOwn || !revision || !situation.hasCheckout
-        return true
-      }
-      case 'retrieve': {
-        const { intentId } = step.ref
-        const intent = await this.#retrieve(step.ref, planLagLimit(intentId, situation))
-        if (intent === 'unclear') return false
-        if (intent !== 'missing' && 'closedByMs' in intent) facts.unindexed.set(intentId, intent.closedByMs)
-        else if (intent !== 'missing') {
-          facts.intents.set(intentId, intent).set(intent.id, intent)
-          if ((intent.session && intent.status === 'canceled') || isExpiredInAuthentication(intent))
-            await this.#lookUpCallbacks()
-        } else if (step.mayBeMissing || (this.#request.kind === 'cancel' && this.#request.force))
-          facts.missing.add(intentId)
-        else {
-          const advice =
-            'Check that the secretKey belongs to the same account and mode (test, live) as the scope. If it does, close the order with cancel() and force.'
-          throw new Error(
-            `Stripe does not know ${intentId}, the ${isSessionId(intentId) ? 'Checkout Session' : 'payment intent'} of ${this.order.operationId}. ${advice}`,
-          )
-        }
-        return true
-      }
-      case 'list-refunds': {
-        const refunded = await stripe.sumRefunds(step.ref)
-        if (refunded !== undefined) facts.refunded.set(step.ref.intentId, refunded)
-        return refunded !== undefined
-      }
-      case 'search': {
-        const result = await search.find(stripe, planSearch(situation))
-        const isSignUp =
-          this.#request.kind === 'checkout' && this.#request.checkout.isSubscription && this.#request.isOffered
-        for (const id of (isSignUp && result?.laterSignUps) || []) if (await this.#wasLost(id)) facts.lostSignUp = id
-        facts.found = result?.found
-        return result !== undefined
-      }
+        return this.#create(step.draft, situation.nowMs)
+      case 'confirm':
+        return this.#confirm(step)
+      case 'cancel':
+        return this.#cancel(step.ref, situation)
+      case 'retrieve':
+        return this.#retrieve(step, situation)
+      case 'list-refunds':
+        return this.#listRefunds(step.ref)
+      case 'search':
+        return this.#search(situation)
       default:
         throw new UnreachableError(step)
     }
-  }
-
-  /** Whether the journal lacks another order that has a session at Stripe, or has only got it back from there. */
-  async #wasLost(operationId: string): Promise<boolean> {
-    const other = new StoredOrder(this.#context.journal, operationId)
-    await other.load()
-    return other.revisions[0]?.isRecovered ?? true
   }
 
   async #create({ entry, session }: Revision, nowMs: number): Promise<boolean> {
@@ -463,7 +426,73 @@ export class OrderRun {
     return true
   }
 
-  async #retrieve(ref: IntentRef, limit: LagLimit | undefined): Promise<Retrieved> {
+  async #confirm({ ref, card }: StepOf<'confirm'>): Promise<boolean> {
+    const facts = this.#facts
+    const { intentId } = ref
+    const result = await this.#context.stripe.confirm(ref, card)
+
+    facts.confirmed = { intentId, tryId: deriveTryId(card), result }
+    facts.intents.delete(intentId)
+    if (result.kind === 'accepted' && result.intent) facts.intents.set(intentId, result.intent)
+
+    if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
+    if ('detail' in result) this.#report(`${result.detail} Nothing was charged.`)
+    return true
+  }
+
+  /** Cancels a PaymentIntent, or expires a Checkout Session. */
+  async #cancel(ref: IntentRef, situation: Situation): Promise<boolean> {
+    const { stripe } = this.#context
+    const facts = this.#facts
+    const { intentId } = ref
+    const declineCode = facts.intents.get(intentId)?.declineCode
+    const result = isSessionId(intentId) ? await stripe.expire(ref) : await stripe.cancel(ref)
+
+    const before = facts.cancels.get(intentId)
+    const revision = listOpen(situation).find(({ state }) => state.intentId === intentId)
+    // The merchant's own PaymentIntent says nothing about a session, because `checkout` may not have known of it.
+    const isOwn = revision !== undefined && !isMerchantCreated(revision)
+    facts.cancels.set(intentId, {
+      rejections: (before?.rejections ?? 0) + Number(result.kind === 'rejected'),
+      detail: result.kind === 'rejected' ? result.detail : before?.detail,
+      isCurrent: true,
+      hasReplaced: before?.hasReplaced === true || (isOwn && result.kind !== 'rejected'),
+    })
+
+    facts.intents.delete(intentId)
+    if (result.kind === 'unclear') this.#mayRetry = result.mayRetry
+    if (result.kind === 'expired' && isOwn) facts.hasSeenLatest = true
+    if (result.kind !== 'canceled') return true
+
+    // Keep the earlier decline code, because a canceled PaymentIntent may no longer show why its last card was
+    // declined.
+    facts.intents.set(intentId, { ...result.intent, declineCode: result.intent.declineCode ?? declineCode })
+    facts.hasSeenLatest ||= isOwn || !revision || !situation.hasCheckout
+    return true
+  }
+
+  async #retrieve({ ref, mayBeMissing }: StepOf<'retrieve'>, situation: Situation): Promise<boolean> {
+    const facts = this.#facts
+    const { intentId } = ref
+    const intent = await this.#fetchIntent(ref, planLagLimit(intentId, situation))
+    if (intent === 'unclear') return false
+
+    if (intent === 'missing') {
+      const isForcedCancel = this.#request.kind === 'cancel' && this.#request.force
+      if (!mayBeMissing && !isForcedCancel) throw createMissingIntentError(intentId, this.order.operationId)
+      facts.missing.add(intentId)
+    } else if ('closedByMs' in intent) {
+      facts.unindexed.set(intentId, intent.closedByMs)
+    } else {
+      facts.intents.set(intentId, intent).set(intent.id, intent)
+      if ((intent.session && intent.status === 'canceled') || isExpiredInAuthentication(intent))
+        await this.#lookUpCallbacks()
+    }
+
+    return true
+  }
+
+  async #fetchIntent(ref: IntentRef, limit: LagLimit | undefined): Promise<Retrieved> {
     const { stripe, polls } = this.#context
     // The success page of a Checkout Session calls `find` only once, so it must not get a status from before the payment.
     const isPoll = this.#request.kind === 'find' && (this.#request.order !== undefined || !isSessionId(ref.intentId))
@@ -473,7 +502,40 @@ export class OrderRun {
     return await (polls.get(cacheKey) ?? polls.set(cacheKey, retrieve(stripe, ref, limit)))
   }
 
+  async #listRefunds(ref: IntentRef): Promise<boolean> {
+    const refunded = await this.#context.stripe.sumRefunds(ref)
+    if (refunded !== undefined) this.#facts.refunded.set(ref.intentId, refunded)
+    return refunded !== undefined
+  }
+
+  async #search(situation: Situation): Promise<boolean> {
+    const { stripe, search } = this.#context
+    const result = await search.find(stripe, planSearch(situation))
+
+    const isSignUp =
+      this.#request.kind === 'checkout' && this.#request.checkout.isSubscription && this.#request.isOffered
+    for (const id of (isSignUp && result?.laterSignUps) || []) if (await this.#wasLost(id)) this.#facts.lostSignUp = id
+
+    this.#facts.found = result?.found
+    return result !== undefined
+  }
+
+  /** Whether the journal lacks another order that has a session at Stripe, or has only got it back from there. */
+  async #wasLost(operationId: string): Promise<boolean> {
+    const other = new StoredOrder(this.#context.journal, operationId)
+    await other.load()
+    return other.revisions[0]?.isRecovered ?? true
+  }
+
   #report(message: string): void {
     this.#context.onError(new Error(message), this.order.operationId)
   }
+}
+
+function createMissingIntentError(intentId: string, operationId: string): Error {
+  const advice =
+    'Check that the secretKey belongs to the same account and mode (test, live) as the scope. If it does, close the order with cancel() and force.'
+  return new Error(
+    `Stripe does not know ${intentId}, the ${isSessionId(intentId) ? 'Checkout Session' : 'payment intent'} of ${operationId}. ${advice}`,
+  )
 }
