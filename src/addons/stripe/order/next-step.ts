@@ -231,66 +231,98 @@ function answerReplacedTry(situation: Situation, card: Card): Step | undefined {
   return answerNo(situation, code === 'not-possible' ? NOT_POSSIBLE : { status: 'declined', code })
 }
 
+/** What a payment attempt can do with the order's current revision. */
+interface TryPlan {
+  readonly order: CheckedOrder
+  readonly card: Card
+  /** Whether the card can pay this revision as it is. */
+  readonly isUsable: boolean
+  /** Whether the revision has to be replaced only because `order.stripe` has changed. */
+  readonly needsNewParams: boolean
+  /** Whether nothing has to be created or canceled before the card is sent. */
+  readonly willConfirm: boolean
+}
+
 function pay(situation: Situation, order: CheckedOrder, card: Card): Step {
-  const { revisions, stripe, lease, nowMs } = situation
-  const latest = revisions.at(-1)
+  const { revisions } = situation
   const current = revisions.findLast((revision) => isIn(revision, 'draft', 'open'))
-  if (!current) {
-    const canResend = isIn(latest, 'ended') && latest.state.reason === 'abandoned' && latest.entry.request.body !== null
-    if (canResend && canConfirmWith(latest, order.terms, card) && !hasOutdatedParams(latest, order, card, situation))
-      return update({ ...latest, state: { kind: 'draft' } })
-    if (hasUsedAllIntents(situation)) return answerNo(situation, TOO_MANY_TRIES)
-    return update(createDraft(situation, order.terms, order.params))
-  }
+  if (!current) return startDraft(situation, order, card)
 
   // Check the limit before a Checkout Session is expired, because it is the customer's last way to pay.
   if (current.session && hasUsedAllIntents(situation)) return answerNo(situation, TOO_MANY_TRIES)
 
-  const canConfirm = current === latest && canConfirmWith(current, order.terms, card)
+  const canConfirm = current === revisions.at(-1) && canConfirmWith(current, order.terms, card)
   const needsNewParams = canConfirm && hasOutdatedParams(current, order, card, situation)
   const isUsable = canConfirm && !needsNewParams
-
-  // Store the payment attempt before sending any request. If this call then dies or returns `checking`, the result
-  // still reaches `onPaid` or `onFailed`.
   const outdated = listOpen(situation).find((revision) => revision !== current || !isUsable)
   const willConfirm = !outdated && isIn(current, 'open')
+
+  const preparation =
+    storeTry(current, { order, card, isUsable, needsNewParams, willConfirm }, situation) ??
+    (needsNewParams ? prepareForNewParams(current, situation) : undefined)
+  if (preparation) return preparation
+
+  if (outdated) return replaceIntent(outdated, situation)
+  if (isIn(current, 'open')) return confirmIntent(current, card, situation)
+  if (!isUsable) return update(endRevision(current, 'not-created'))
+  return order.terms.amount > 0 ? create(current, situation) : completeFreeOrder(current, order.terms, situation)
+}
+
+/** Reopens an abandoned draft if its create request still fits the order, or else adds a new one. */
+function startDraft(situation: Situation, order: CheckedOrder, card: Card): Step {
+  const latest = situation.revisions.at(-1)
+  const canResend = isIn(latest, 'ended') && latest.state.reason === 'abandoned' && latest.entry.request.body !== null
+  if (canResend && canConfirmWith(latest, order.terms, card) && !hasOutdatedParams(latest, order, card, situation))
+    return update({ ...latest, state: { kind: 'draft' } })
+
+  if (hasUsedAllIntents(situation)) return answerNo(situation, TOO_MANY_TRIES)
+  return update(createDraft(situation, order.terms, order.params))
+}
+
+/**
+ * Stores the payment attempt before any request is sent. If this call then dies or returns `checking`, the result still
+ * reaches `onPaid` or `onFailed`. Returns `undefined` if the stored attempt is up to date.
+ */
+function storeTry(current: Revision, plan: TryPlan, situation: Situation): Step | undefined {
+  const { order, card, isUsable, needsNewParams, willConfirm } = plan
+  const { lease, nowMs } = situation
   const id = deriveTryId(card)
   const own = current.tries.find((cardTry) => cardTry.id === id)
   const isStored = own && isLeasedToThisRun(own, situation) && own.lease.untilMs > nowMs + MIN_LEASE_MS
-  if (!isStored || (willConfirm && !own.isSent)) {
-    // `resume` knows only this revision's parameters, so it gets no card if they could pay another transfer or fee.
-    const isReplacing = needsNewParams && hasOnlyDescriptiveChanges(current, order)
-    const canResume = (isUsable || isReplacing) && isOffSession(card) && order.terms.amount > 0
-    const saved = canResume && { savedCard: card.token, ...(isReplacing && { isReplacing }) }
+  if (isStored && (own.isSent || !willConfirm)) return undefined
 
-    const times = { beganAtMs: nowMs, firstBeganAtMs: own?.firstBeganAtMs ?? own?.beganAtMs }
-    const cardTry = { id, ...saved, ...times, lease, isReleased: false, isSent: willConfirm || own?.isSent === true }
-    const otherLease = current.lease && current.lease.untilMs > nowMs ? current.lease : null
-    const logged = isUsable ? logTry(current, cardTry, nowMs) : current
-    return update({ ...withTry(logged, cardTry), lease: otherLease, lastTryAtMs: nowMs })
-  }
+  // `resume` knows only this revision's parameters, so it gets no card if they could pay another transfer or fee.
+  const isReplacing = needsNewParams && hasOnlyDescriptiveChanges(current, order)
+  const canResume = (isUsable || isReplacing) && isOffSession(card) && order.terms.amount > 0
+  const saved = canResume && { savedCard: card.token, ...(isReplacing && { isReplacing }) }
 
-  if (needsNewParams && isIn(current, 'open')) {
-    // The stored phase may be stale, and Stripe would also cancel a PaymentIntent that is in 3-D Secure.
-    if (!stripe.intents.has(current.state.intentId)) return { kind: 'retrieve', ref: toRef(current) }
+  const times = { beganAtMs: nowMs, firstBeganAtMs: own?.firstBeganAtMs ?? own?.beganAtMs }
+  const cardTry = { id, ...saved, ...times, lease, isReleased: false, isSent: willConfirm || own?.isSent === true }
+  const otherLease = current.lease && current.lease.untilMs > nowMs ? current.lease : null
+  const logged = isUsable ? logTry(current, cardTry, nowMs) : current
+  return update({ ...withTry(logged, cardTry), lease: otherLease, lastTryAtMs: nowMs })
+}
 
-    const marked = markTriesReplaced(current)
-    if (marked) return update(marked)
-  }
+/** Returns the next step, if any, that has to come before a PaymentIntent is canceled for changed parameters. */
+function prepareForNewParams(current: Revision, { stripe }: Situation): Step | undefined {
+  if (!isIn(current, 'open')) return undefined
 
-  if (outdated) return replaceIntent(outdated, situation)
-  if (isIn(current, 'open')) {
-    // Retrieve a processing PaymentIntent before confirming it. Its bank debit may have failed since the last check,
-    // and confirming with another card would overwrite that failure before we record it.
-    const mustCheck = current.state.phase === 'processing' && !stripe.intents.has(current.state.intentId)
-    return mustCheck ? { kind: 'retrieve', ref: toRef(current) } : { kind: 'confirm', ref: toRef(current), card }
-  }
-  if (!isUsable) return update(endRevision(current, 'not-created'))
-  const { amount, currency } = order.terms
-  if (amount > 0) return create(current, situation)
-  return (
-    searchBefore('create', situation) ?? recordPayment(current, { id: FREE_PAYMENT_ID, amount, currency }, situation)
-  )
+  // The stored phase may be stale, and Stripe would also cancel a PaymentIntent that is in 3-D Secure.
+  if (!stripe.intents.has(current.state.intentId)) return { kind: 'retrieve', ref: toRef(current) }
+
+  const marked = markTriesReplaced(current)
+  return marked && update(marked)
+}
+
+function confirmIntent(current: RevisionIn<'open'>, card: Card, { stripe }: Situation): Step {
+  // Retrieve a processing PaymentIntent before confirming it. Its bank debit may have failed since the last check,
+  // and confirming with another card would overwrite that failure before we record it.
+  const mustCheck = current.state.phase === 'processing' && !stripe.intents.has(current.state.intentId)
+  return mustCheck ? { kind: 'retrieve', ref: toRef(current) } : { kind: 'confirm', ref: toRef(current), card }
+}
+
+function completeFreeOrder(draft: Revision, { amount, currency }: Terms, situation: Situation): Step {
+  return searchBefore('create', situation) ?? recordPayment(draft, { id: FREE_PAYMENT_ID, amount, currency }, situation)
 }
 
 function checkout(situation: Situation, asked: CheckedCheckout): Step {
