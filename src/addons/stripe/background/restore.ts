@@ -80,6 +80,19 @@ interface List {
   readonly toItem: (json: JsonValue) => Item | 'skip' | undefined
 }
 
+/** What the lists of one account share. A list is read to its end before its first item is replayed. */
+interface AccountScan {
+  readonly account: string | undefined
+  readonly inScope: InScope
+  /**
+   * The ID of each order's only session, or `null` if it has several. Such a session needs no search, which would take
+   * three requests for every abandoned cart.
+   */
+  readonly onlySessions: Map<string, string | null>
+  /** The succeeded PaymentIntents of each order by ID, newest first. */
+  readonly payments: Map<string, Map<string, Intent>>
+}
+
 export class Restore {
   readonly #context: RestoreContext
   readonly #settings: RestoreSettings
@@ -149,57 +162,13 @@ export class Restore {
   }
 
   #chooseLists(account: string | undefined, hasSessions: boolean, inScope: InScope): List[] {
-    const { stripe, orders, refunds, renewals } = this.#context
     const { sinceMs, hasRefunds, hasReversals } = this.#settings
-    // The ID of each order's only session, or `null` if it has several. Such a session needs no search, which would take
-    // three requests for every abandoned cart. A list is read to its end before its first item is replayed.
-    const onlySessions = new Map<string, string | null>()
-    const payments = new Map<string, Map<string, Intent>>()
-    /** If the order was paid twice and support has refunded one payment, `onPaid` has to get the other. */
-    const replayKept = async (order: string): Promise<boolean> => {
-      const paid = [...(payments.get(order)?.values() ?? [])].toReversed()
-      for (const intent of paid.length > 1 && hasRefunds ? paid : []) {
-        const refunded = await stripe.sumRefunds({ intentId: intent.id, account })
-        if (refunded === undefined) return false
-        if (refunded < intent.amount) return (await orders.refresh(intent, account))?.answer?.status !== 'checking'
-      }
-      return true
-    }
-    const toPayment = (intent: Intent | undefined): ReturnType<List['toItem']> => {
-      if (!intent) return undefined
-      const { id, status, session, key, order } = intent
-      if (session && order !== '' && onlySessions.get(order) !== id)
-        onlySessions.set(order, onlySessions.has(order) ? null : id)
-      if (!session && order !== '' && status === 'succeeded')
-        payments.set(order, (payments.get(order) ?? new Map<string, Intent>()).set(id, intent))
-      // Canceled and declined PaymentIntents and expired Checkout Sessions need no entry. An expired session that can
-      // still be paid is found through its PaymentIntent.
-      const isDead = session?.status === 'expired' || ['canceled', 'requires_payment_method'].includes(status)
-      if ((isDead && !intent.hasFailedDebit) || key === '') return 'skip'
-      return {
-        group: order || key,
-        replay: async () => {
-          if (!session && !(await replayKept(order))) return false
-          const isOnlySession = onlySessions.get(order) === id && this.#gaps.size === 0
-          return (await orders.refresh(intent, account, isOnlySession))?.answer?.status !== 'checking'
-        },
-      }
-    }
-    const renew = async (type: Ref['type'], id: string): Promise<boolean> =>
-      !isNeeded(type, inScope) || (await renewals?.refresh({ type, id, account }, inScope)) !== 'unclear'
-    const toRenewal = (type: Ref['type'], json: JsonValue, atMs: number): Item | 'skip' =>
-      // Stripe's times have whole seconds.
-      atMs + 1000 <= sinceMs
-        ? 'skip'
-        : { group: getString(json, 'customer'), replay: () => renew(type, getString(json, 'id')) }
-    const toReversal = (reversal: StripeReversal | undefined): Item | undefined =>
-      reversal && {
-        group: reversal.paymentId,
-        replay: async () =>
-          (await renew(reversal.kind, reversal.id)) &&
-          (await refunds.refresh(reversal, account, hasReversals)) !== 'unclear',
-      }
-    const reversals = { isOptional: true, toItem: (json: JsonValue) => toReversal(parseReversal(json)) } as const
+    const scan: AccountScan = { account, inScope, onlySessions: new Map(), payments: new Map() }
+    const reversals = {
+      isOptional: true,
+      toItem: (json: JsonValue) => this.#toReversalItem(scan, parseReversal(json)),
+    } as const
+
     // Subscriptions come first, so that `onSubscription` can store a lost customer ID before `grants` needs it.
     // PaymentIntents come before sessions, because a session's is created when the customer pays. So their order is that
     // of the payments, and `onPaid` runs before the callback of a refund or dispute.
@@ -207,14 +176,14 @@ export class Restore {
       isNeeded('subscription', inScope) && {
         path: SUBSCRIPTIONS_PATH,
         query: { status: 'all', 'created[gte]': undefined },
-        toItem: (json) => toRenewal('subscription', json, getTimeMs(json, 'ended_at') ?? Infinity),
+        toItem: (json) => this.#toRenewalItem(scan, 'subscription', json, getTimeMs(json, 'ended_at') ?? Infinity),
       },
-      { path: INTENTS_PATH, toItem: (json) => toPayment(parseIntent(json)) },
-      hasSessions && { path: SESSIONS_PATH, toItem: (json) => toPayment(parseSession(json)) },
+      { path: INTENTS_PATH, toItem: (json) => this.#toPaymentItem(scan, parseIntent(json)) },
+      hasSessions && { path: SESSIONS_PATH, toItem: (json) => this.#toPaymentItem(scan, parseSession(json)) },
       isNeeded('invoice', inScope) && {
         path: INVOICES_PATH,
         query: { status: 'paid', ...createdBetween(sinceMs - MAX_OPEN_MS) },
-        toItem: (json) => toRenewal('invoice', json, getPaidAtMs(json) ?? -Infinity),
+        toItem: (json) => this.#toRenewalItem(scan, 'invoice', json, getPaidAtMs(json) ?? -Infinity),
       },
       (hasRefunds || isNeeded('refund', inScope)) && { path: 'v1/refunds', ...reversals },
       (hasReversals || isNeeded('dispute', inScope)) && { path: 'v1/disputes', ...reversals },
@@ -223,21 +192,90 @@ export class Restore {
         path: 'v1/disputes',
         isOptional: true,
         query: createdBetween(sinceMs - MAX_OPEN_MS, sinceMs),
-        toItem(json) {
-          const ref = { type: 'dispute', id: getString(json, 'id'), account } as const
-          const isUnknown = async (): Promise<boolean> => (await renewals?.context.store.load(ref))?.version === 0
-          return { group: ref.id, replay: async () => (await isUnknown()) || (await renew(ref.type, ref.id)) }
-        },
+        toItem: (json) => this.#toOldDisputeItem(scan, getString(json, 'id')),
       },
       // A refund that the backup has as succeeded may have failed since.
       hasRefunds && {
         path: 'v1/events',
         query: { type: 'refund.failed' },
         isOptional: true,
-        toItem: (json) => toReversal(parseRefundEvent(json)),
+        toItem: (json) => this.#toReversalItem(scan, parseRefundEvent(json)),
       },
     ]
     return lists.filter((list) => list !== false)
+  }
+
+  /** Also records the PaymentIntent or session in `scan`, because the replay of the order's other items depends on it. */
+  #toPaymentItem(scan: AccountScan, intent: Intent | undefined): ReturnType<List['toItem']> {
+    const { orders } = this.#context
+    const { account, onlySessions, payments } = scan
+    if (!intent) return undefined
+
+    const { id, status, session, key, order } = intent
+    if (session && order !== '' && onlySessions.get(order) !== id)
+      onlySessions.set(order, onlySessions.has(order) ? null : id)
+    if (!session && order !== '' && status === 'succeeded')
+      payments.set(order, (payments.get(order) ?? new Map<string, Intent>()).set(id, intent))
+
+    // Canceled and declined PaymentIntents and expired Checkout Sessions need no entry. An expired session that can
+    // still be paid is found through its PaymentIntent.
+    const isDead = session?.status === 'expired' || ['canceled', 'requires_payment_method'].includes(status)
+    if ((isDead && !intent.hasFailedDebit) || key === '') return 'skip'
+
+    return {
+      group: order || key,
+      replay: async () => {
+        if (!session && !(await this.#replayUnrefunded(scan, order))) return false
+        const isOnlySession = onlySessions.get(order) === id && this.#gaps.size === 0
+        return (await orders.refresh(intent, account, isOnlySession))?.answer?.status !== 'checking'
+      },
+    }
+  }
+
+  /** If the order was paid twice and support has refunded one payment, `onPaid` has to get the other. */
+  async #replayUnrefunded({ account, payments }: AccountScan, order: string): Promise<boolean> {
+    const { stripe, orders } = this.#context
+    const { hasRefunds } = this.#settings
+
+    const paid = [...(payments.get(order)?.values() ?? [])].toReversed()
+    for (const intent of paid.length > 1 && hasRefunds ? paid : []) {
+      const refunded = await stripe.sumRefunds({ intentId: intent.id, account })
+      if (refunded === undefined) return false
+      if (refunded < intent.amount) return (await orders.refresh(intent, account))?.answer?.status !== 'checking'
+    }
+    return true
+  }
+
+  #toRenewalItem(scan: AccountScan, type: Ref['type'], json: JsonValue, atMs: number): Item | 'skip' {
+    // Stripe's times have whole seconds.
+    if (atMs + 1000 <= this.#settings.sinceMs) return 'skip'
+
+    return { group: getString(json, 'customer'), replay: () => this.#replayRenewal(scan, type, getString(json, 'id')) }
+  }
+
+  #toReversalItem(scan: AccountScan, reversal: StripeReversal | undefined): Item | undefined {
+    if (!reversal) return undefined
+
+    return {
+      group: reversal.paymentId,
+      replay: async () =>
+        (await this.#replayRenewal(scan, reversal.kind, reversal.id)) &&
+        (await this.#context.refunds.refresh(reversal, scan.account, this.#settings.hasReversals)) !== 'unclear',
+    }
+  }
+
+  /** A dispute from before the backup is replayed only if the journal has it. */
+  #toOldDisputeItem(scan: AccountScan, id: string): Item {
+    const { renewals } = this.#context
+    const ref = { type: 'dispute', id, account: scan.account } as const
+    const isUnknown = async (): Promise<boolean> => (await renewals?.context.store.load(ref))?.version === 0
+
+    return { group: id, replay: async () => (await isUnknown()) || (await this.#replayRenewal(scan, ref.type, id)) }
+  }
+
+  async #replayRenewal({ account, inScope }: AccountScan, type: Ref['type'], id: string): Promise<boolean> {
+    const { renewals } = this.#context
+    return !isNeeded(type, inScope) || (await renewals?.refresh({ type, id, account }, inScope)) !== 'unclear'
   }
 
   /** Reads a list of any length without keeping all of its pages. */
