@@ -76,7 +76,7 @@ async function seed(journal: JournalStore, state: 'booked' | 'unsent', count: nu
   if (!entry) throw new Error('The sale was not stored.')
 
   for (let n = 0; n < count; n += 1) {
-    const key = `${state}-${n}` as typeof entry.key
+    const key = `${state}-${n}` as typeof entry.key & typeof entry.operationId
     const request = { ...entry.request, keyHeader: { ...entry.request.keyHeader, value: key } }
     await journal.insert({ ...entry, key, operationId: key, request, version: 1 }, [])
   }
