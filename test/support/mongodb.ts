@@ -6,9 +6,9 @@ import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { fastTmpdir } from './fast-tmpdir.ts'
 import { findFreePort } from './free-port.ts'
 import { KEEPER } from './postgres.ts'
 
@@ -49,7 +49,7 @@ export function newMongoUrl(server: MongoServer): string {
 export async function startMongod(args: readonly string[] = []): Promise<MongoServer> {
   const program = findMongod()
   if (program === undefined) throw new Error(missingMongoMessage)
-  const folder = mkdtempSync(join(tmpdir(), 'billonce-mongodb-'))
+  const folder = mkdtempSync(join(fastTmpdir(), 'billonce-mongodb-'))
   const log = join(folder, 'log')
   const port = await findFreePort()
   const command = [

@@ -94,11 +94,14 @@ export async function newDatabase(): Promise<PostgresServer> {
 }
 
 /** Starts a dedicated server, for a test that stops it, changes its settings or reads `pg_stat_activity`. */
-export async function startPostgres(settings: readonly string[] = []): Promise<PostgresServer> {
+export async function startPostgres(
+  settings: readonly string[] = [],
+  parentFolder: string = tmpdir(),
+): Promise<PostgresServer> {
   if (ELSEWHERE !== undefined && ELSEWHERE !== '') return await databaseElsewhere(ELSEWHERE)
   const bin = findServer()
   if (bin === undefined) throw new Error(missingMessage)
-  const folder = temporaryFolder('billonce-postgres-')
+  const folder = temporaryFolder('billonce-postgres-', parentFolder)
   const data = join(folder, 'data')
   const { prefix } = asUser()
   const [program = '', ...args] = [
@@ -283,8 +286,8 @@ function createClient(connectionString: string): Client {
   return new pg.Client({ connectionString })
 }
 
-function temporaryFolder(prefix: string): string {
-  const folder = mkdtempSync(join(tmpdir(), prefix))
+function temporaryFolder(prefix: string, parent = tmpdir()): string {
+  const folder = mkdtempSync(join(parent, prefix))
   const { uid } = asUser()
   if (uid !== undefined) chownSync(folder, uid, -1)
   return folder
