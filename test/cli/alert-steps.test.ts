@@ -14,6 +14,7 @@ import pg from 'pg'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { chairs, openShop } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { coffee } from '../support/world.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
@@ -39,7 +40,7 @@ function travel(ms: number): void {
 }
 
 async function setUp(database?: { journal: JournalStore; url: string }) {
-  const folder = temporaryFolder()
+  const folder = temporaryFolder(fastTmpdir())
   const path = database?.url ?? folder.file('journal.sqlite')
   const journal = database?.journal ?? sqliteJournal({ path })
   const api = createFakeApi()

@@ -101,8 +101,8 @@ export interface Folder {
   remove(): void
 }
 
-export function temporaryFolder(): Folder {
-  const path = mkdtempSync(join(tmpdir(), 'billonce-cli-'))
+export function temporaryFolder(parent: string = tmpdir()): Folder {
+  const path = mkdtempSync(join(parent, 'billonce-cli-'))
   return {
     path,
     file: (name) => join(path, name),

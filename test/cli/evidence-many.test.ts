@@ -6,6 +6,7 @@ import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, savedFailure } from 'billonce/testing'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { casesOfRun } from '../support/length.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { BASE_URL, billonce, fromSource, jsonLines, SCOPE, temporaryFolder } from './cli.ts'
@@ -33,7 +34,7 @@ const withReceipts = (...lines: [key: string, id: string][]): string =>
 
 beforeEach(async () => {
   vi.useFakeTimers({ toFake: ['Date'], shouldAdvanceTime: true, advanceTimeDelta: 5 })
-  folder = temporaryFolder()
+  folder = temporaryFolder(fastTmpdir())
   const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
   const { fetch } = createFakeApi({
     faults: [savedFailure(500, { when: ({ body }) => !body.includes('"quantity":2') })],

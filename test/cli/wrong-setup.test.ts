@@ -6,6 +6,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, status } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { coffee } from '../support/world.ts'
 import { billonce, temporaryFolder } from './cli.ts'
@@ -26,7 +27,7 @@ function travel(ms: number): void {
 }
 
 function setUp(source: readonly string[], respondAtWrongUrl = notFound) {
-  const folder = temporaryFolder()
+  const folder = temporaryFolder(fastTmpdir())
   const path = folder.file('journal.sqlite')
   const journal = sqliteJournal({ path })
   setLogger({ warn() {}, error: console.error })

@@ -1,6 +1,5 @@
 /** `sqlJournal` in Node: on libSQL, behind the phone adapters, and with a driver that fails. */
 import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { inspect } from 'node:util'
@@ -11,12 +10,13 @@ import { stripePayments } from 'billonce/stripe'
 import { sampleEntry, storeSuite } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { afterAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createFakeCapacitor, createFakeExpo } from './phone-sqlite.ts'
 import { createSqlPlace } from './sql-support.ts'
 import { testAtomicRemoval, testListingOrder } from './own-cases.ts'
 
-const folder = mkdtempSync(join(tmpdir(), 'billonce-sql-'))
+const folder = mkdtempSync(join(fastTmpdir(), 'billonce-sql-'))
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 
 function createNodeDriver(database = new DatabaseSync(':memory:')): SqlDriver {

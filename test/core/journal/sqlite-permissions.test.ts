@@ -3,12 +3,12 @@
  * journal on purpose.
  */
 import { chmodSync, chownSync, mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { sqliteJournal, type SqliteJournalOptions } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 import { endPrograms, startProgram, type ProgramOptions } from './programs.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
@@ -21,7 +21,7 @@ let folder = ''
 let path = ''
 const journals: JournalStore[] = []
 beforeEach(() => {
-  folder = join(mkdtempSync(join(tmpdir(), 'billonce-')), 'data')
+  folder = join(mkdtempSync(join(fastTmpdir(), 'billonce-')), 'data')
   path = join(folder, 'journal.sqlite')
   mkdirSync(folder)
   chmodSync(join(folder, '..'), 0o755)

@@ -10,7 +10,8 @@ import { describe, expect, test, vi } from 'vitest'
 import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry, storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
-import { nodeArguments } from '../../support/node-program.ts'
+import { fastTmpdir } from '../../support/fast-tmpdir.ts'
+import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { testAtomicRemoval, testListingOrder } from './own-cases.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
@@ -21,7 +22,7 @@ if (!canTrace) process.stderr.write('SKIPPED: flushes were not counted, strace i
 
 describe('sqliteJournal', () => {
   const createPlace = (): StorePlace => {
-    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+    const folder = mkdtempSync(join(fastTmpdir(), 'billonce-'))
     const path = join(folder, 'journal.sqlite')
     let busyTimeoutMs = 30_000
     return {
@@ -97,11 +98,12 @@ describe("settle: 'lazy'", () => {
   test.skipIf(!canTrace)('delays the fsync only for receipts, not for attempts or rejections', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
     try {
+      const program = await bundleProgram(join(import.meta.dirname, 'programs/lazy.ts'))
       const counts = { flushed: 0, lazy: 0 }
       let mostLazy = 0
       for (const settle of ['flushed', 'lazy'] as const) {
         const trace = join(folder, `${settle}.trace`)
-        const traced = [...nodeArguments, program('lazy'), join(folder, `${settle}.sqlite`), settle]
+        const traced = [...nodeArguments, program, join(folder, `${settle}.sqlite`), settle]
         const calls = ['-f', '--seccomp-bpf', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
         await promisify(execFile)('strace', [...calls, process.execPath, ...traced])
         // Count the fsyncs between two marks.
@@ -131,7 +133,3 @@ describe("settle: 'lazy'", () => {
     }
   })
 })
-
-function program(name: string): string {
-  return join(import.meta.dirname, 'programs', `${name}.ts`)
-}
