@@ -1,6 +1,7 @@
 /** Runs code blocks of the docs in this process. */
 import ts from 'typescript'
 import { blocksOf, textOf } from './markdown.ts'
+import { transpile } from './transpile.ts'
 
 /**
  * Runs the block that contains `marker`, with `scope` in place of its imports, and returns the expression `result`.
@@ -18,7 +19,7 @@ export async function runBlock<T>(
     if (!block) throw new Error(`${String(path)} has no block with ${text}.`)
     return block.code.replace(/^(?:import .*$|export )/gm, '')
   })
-  const code = ts.transpile(sources.join('\n'), { target: ts.ScriptTarget.ES2022 })
+  const code = transpile(sources.join('\n'), { target: ts.ScriptTarget.ES2022 })
   // oxlint-disable-next-line typescript/no-implied-eval -- the code is the manual's
   const run = new Function(...Object.keys(scope), `return (async () => {${code}; return ${result}})()`)
   return (await run(...Object.values(scope))) as T

@@ -17,6 +17,7 @@ import { expect, onTestFinished, vi } from 'vitest'
 import { MINUTE_MS } from '../../src/core/model/time.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { blocksOf, textOf } from './markdown.ts'
+import { transpile } from './transpile.ts'
 
 /** With `pg_catalog` last in the search path, these replace PostgreSQL's own functions. */
 const VIRTUAL_CLOCK = `
@@ -37,7 +38,7 @@ export function runModule<Exports>(code: string, modules: Record<string, object>
   const exports = {}
   const require = (name: string): object => ({ __esModule: true, ...(modules[name] ?? expect.fail(`No ${name}.`)) })
   // oxlint-disable-next-line typescript/no-implied-eval -- the code is the manual's
-  const run = new Function('exports', 'require', ...Object.keys(globals), ts.transpile(code, options, 'guide.tsx'))
+  const run = new Function('exports', 'require', ...Object.keys(globals), transpile(code, options, 'guide.tsx'))
   run(exports, require, ...Object.values(globals))
   return exports as Exports
 }
