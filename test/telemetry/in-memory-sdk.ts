@@ -39,6 +39,8 @@ export function createTelemetry(): Telemetry {
   })
   const reader = new PeriodicExportingMetricReader({
     exporter: new InMemoryMetricExporter(AggregationTemporality.CUMULATIVE),
+    // Tests call `collect()`. The default would also export every minute, through days of virtual time.
+    exportIntervalMillis: 2 ** 31 - 1,
   })
   const meters = new MeterProvider({ readers: [reader] })
   return {
