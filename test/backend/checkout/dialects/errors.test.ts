@@ -1,6 +1,7 @@
 /** Each class of a provider's errors, at the first attempt and after an attempt that may have paid. */
 import { readFileSync } from 'node:fs'
-import { Square } from 'square'
+import { createRequire } from 'node:module'
+import type { Square } from 'square'
 import { describe, expect, test, vi } from 'vitest'
 import { DAY_MS, MINUTE_MS } from '../../../../src/core/model/time.ts'
 import { failAfterwards, loseRequest, loseResponse, respondWith } from '../../../support/providers/index.ts'
@@ -329,13 +330,17 @@ describe('a change of provider', () => {
 })
 
 describe("Square's package", () => {
-  const codes: string[] = Object.values(Square.ErrorCode)
+  // The package's entry point loads thousands of files, and its export map hides these two.
+  const requireInSquare = createRequire(createRequire(import.meta.url).resolve('square'))
+  const { ErrorCode } = requireInSquare('./api/types/ErrorCode.js') as Pick<typeof Square, 'ErrorCode'>
+  const { ErrorCategory } = requireInSquare('./api/types/ErrorCategory.js') as Pick<typeof Square, 'ErrorCategory'>
+  const codes: string[] = Object.values(ErrorCode)
 
   test('has every code and category that the dialect names', () => {
     const source = readFileSync(new URL('../../../../src/backend/checkout/dialects/square.ts', import.meta.url), 'utf8')
     const named = source.match(/(?<=')[A-Z]+(?:_[A-Z]+)+(?=')|(?<=^ +)[A-Z]+(?:_[A-Z]+)+(?=:)/gm) ?? []
     expect(named).toEqual(expect.arrayContaining(['TEMPORARY_ERROR', 'CVV_FAILURE']))
-    expect([...codes, ...Object.values(Square.ErrorCategory)]).toEqual(expect.arrayContaining(named))
+    expect([...codes, ...Object.values(ErrorCategory)]).toEqual(expect.arrayContaining(named))
   })
 
   test.each(['PAYMENT_METHOD_ERROR', 'INVALID_REQUEST_ERROR'])(
