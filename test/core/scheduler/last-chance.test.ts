@@ -1,0 +1,22 @@
+import { status } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { pass, settled, setUp, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+test('attempts charges that would expire during a backoff, and bills them after the outage', async () => {
+  const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
+  const options = { background: true, sendBeforeMs: MINUTE_MS }
+  billing.start()
+
+  const calls = Array.from({ length: 20 }, (_, order) =>
+    billing.charge({ amount: 500, currency: 'eur', customer: 'cus_1' }, { ...options, operationId: `order-${order}` }),
+  )
+  await settled(Promise.all(calls))
+  await pass(2 * MINUTE_MS)
+
+  receiver.faults.clear()
+  await pass(10 * MINUTE_MS)
+  expect(receiver.ledger.effects).toHaveLength(20)
+})
