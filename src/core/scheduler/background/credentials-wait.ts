@@ -41,7 +41,7 @@ export class CredentialsWait {
     this.#failures += 1
   }
 
-  /** Any caller's response shows that there are credentials again. */
+  /** Any caller's response shows that there are credentials again. This is checked when the main loop next wakes. */
   endIfResponded(responses: number): void {
     if (this.#responses < responses) this.end()
   }

@@ -17,7 +17,10 @@ import type { DeliveryResult } from '../../delivery/waiters.ts'
 const MAX_EXCESS = 24
 /** Longer than a window of ten seconds, which a sweep would fill if the limit counts rejected requests. */
 const SWEEP_AFTER_MS = 15_000
-/** An entry with more 429s or 503s than this may have a limit of its own, such as its customer's quota. */
+/**
+ * An entry with more 429s or 503s than this may have a limit of its own, such as its customer's quota. This is not a
+ * maximum number of retries: such an entry stays in the pass.
+ */
 const MAX_LIMITED_BY_CHANCE = 3
 const MIN_RETRY_DELAY_MS = 250
 /** How long a pass goes on without a success, and how much longer for each entry in `#newlyLimited`. */
@@ -96,7 +99,8 @@ export class PassPacer {
 
   /**
    * Whether nothing has succeeded for so long that the pass should not wait for a server that asks for a pause. Each entry
-   * would otherwise wait out its own `deadlineMs`, only a few at a time.
+   * would otherwise wait out its own `deadlineMs`, only a few at a time. This applies only to the round `rest`, and
+   * does not depend on `PATIENCE_MS`. Paced retries end at `#givesUpAtMs`.
    */
   get isOutOfPatience(): boolean {
     return this.#breakMs >= Math.max(MAX_LIMIT_WINDOW_MS, this.#limits.deadlineMs)
