@@ -131,6 +131,10 @@ describe.each<[string, typeof fetch]>([
   ['a redirect', setUp({ receiver: { faults: [redirect('/login')] } }).receiver.fetch],
   ['a web site', setUp({ receiver: { faults: [interceptionPage()] } }).receiver.fetch],
   ['a wrong host', () => Promise.reject(new TypeError('fetch failed', { cause: { code: 'ENOTFOUND' } }))],
+  [
+    'a wrong scheme',
+    () => Promise.reject(new TypeError('failed', { cause: { code: 'ERR_SSL_WRONG_VERSION_NUMBER' } })),
+  ],
 ])('%s at baseUrl', (_name, fetch) => {
   const baseUrl = `${BASE_URL}v1`
 
@@ -159,6 +163,33 @@ test("credentials of another scope need the client's scope", async () => {
 
   scope = SCOPE
   await expectBilledOnce(world, charge(world.billing))
+})
+
+test.each([400, 500])('a %i without a readable error needs a fix at the server', async (code) => {
+  const world = setUp()
+  const fetch = async () => new Response('Oops', { status: code })
+  expect(await readMessage(charge(world.another({ fetch, retry })))).toContain('logs')
+
+  await expectBilledOnce(world, charge(world.billing))
+})
+
+test('a revision below the latest has to be omitted', async () => {
+  const world = setUp()
+  await settled(charge(world.another({ fetch: rejectWith(401) }), { revision: 3 }))
+  expect(await readMessage(charge(world.billing, { revision: 2 }))).toContain('omit revision')
+
+  await expectBilledOnce(world, charge(world.billing))
+})
+
+test('a revision right after a lost response has to wait', async () => {
+  const world = setUp({ client: { dialect: standard({ keepsRejections: false }), retry } })
+  await settled(charge(world.another({ fetch: () => Promise.reject(new TypeError('fetch failed')) })))
+  await settled(charge(world.another({ fetch: rejectWith(402) })))
+  expect(await readMessage(charge(world.billing, { revision: 2 }))).toContain('wait for its result')
+
+  await pass(180_000)
+  await settled(charge(world.another({ fetch: rejectWith(402) })))
+  await expectBilledOnce(world, charge(world.billing, { revision: 2 }))
 })
 
 test('a 400 with local operation IDs needs only the next revision', async () => {
