@@ -54,7 +54,8 @@ describe.each(MOMENTS)('killed %s', (moment) => {
         moment === 'before the request arrives' ? 0 : 1,
         [],
       ])
-      const server = await start({ callsStart })
+      // With the other cards, her next click races `start()`, so their timing stays random.
+      const server = await start({ callsStart, hasShortJitter: callsStart && token === 'tok_ok' })
 
       /** She confirms a challenge, and sends a good card in any case. That is charged only after a decline. */
       const finish = async (): Promise<void> => {

@@ -3,16 +3,17 @@ import { execFile, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, realpathSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
-import { nodeArguments } from '../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const canTrace = spawnSync('strace', ['-o', '/dev/null', 'true']).status === 0
 if (!canTrace)
   process.stderr.write("SKIPPED: sqlJournal's flushes were not checked, strace is missing or not allowed here\n")
+
+let program: Promise<string> | undefined
 
 /** Returns the last two file operations before each request, with paths relative to the database's folder. */
 async function traceCharges(kind: string): Promise<string[][]> {
@@ -23,8 +24,8 @@ async function traceCharges(kind: string): Promise<string[][]> {
   // These drivers write on the main thread, which also sends the requests, so no other thread is traced.
   const trace = join(folder, 'trace')
   const flags = ['-y', '-o', trace, '-e', 'trace=fsync,fdatasync,/^unlink,pwrite64,write,writev,sendto,sendmsg']
-  const program = fileURLToPath(new URL('programs/sql-worker.ts', import.meta.url))
-  const command = [process.execPath, ...nodeArguments, program, join(folder, 'app.db'), server.url, kind]
+  program ??= bundleProgram(join(import.meta.dirname, 'programs/sql-worker.ts'))
+  const command = [process.execPath, ...nodeArguments, await program, join(folder, 'app.db'), server.url, kind]
   await promisify(execFile)('strace', [...flags, ...command])
 
   const beforeRequests = readFileSync(trace, 'utf8').replaceAll(folder, '.').split('"POST /v1/').slice(0, -1)

@@ -55,7 +55,9 @@ export function writeComparisons(archive: string, folder: string, growth: Growth
   const paths = readdirSync(folder, { recursive: true, encoding: 'utf8' })
     .filter((path) => path.endsWith('.d.ts'))
     .map((path) => join(folder, path))
-  const program = ts.createProgram(paths, { noLib: true, noResolve: true, types: [], module: ts.ModuleKind.Preserve })
+  const options = { noLib: true, noResolve: true, types: [], module: ts.ModuleKind.Preserve }
+  const host = { ...ts.createCompilerHost(options), jsDocParsingMode: ts.JSDocParsingMode.ParseNone }
+  const program = ts.createProgram(paths, options, host)
   const checker = program.getTypeChecker()
 
   const exported = new Map<ts.Symbol, { module: string; name: string }[]>()

@@ -95,8 +95,11 @@ beforeAll(() => {
     include: ALL_RELEASES.map((release) => `${release}/**/*`),
   }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify(config))
+
+  // Each further checker would resolve today's types again.
+  const reported = runCompiler(folder, ['--checkers', '1'])
   // TS2842 is about the names in a declared function's destructured parameters, which mean nothing to a caller.
-  errors = runCompiler(folder).filter((error) => !error.includes('error TS2842'))
+  errors = reported.filter((error) => !error.includes('error TS2842'))
 })
 afterAll(() => rmSync(folder, { recursive: true, force: true }))
 

@@ -17,7 +17,7 @@ export const nodeArguments: readonly string[] = [
  * many times: the bundle starts in a third of the time.
  */
 export async function bundleProgram(path: string): Promise<string> {
-  // Inside the repository, so that the bundle finds `pg`.
+  // Inside the repository, so that the bundle finds the external packages.
   const outfile = join(import.meta.dirname, '../../.cache/programs', `${hash('sha1', path)}.mjs`)
   const thread = async (): Promise<OnLoadResult> => ({
     contents: `export const program = ${JSON.stringify(await programText())}`,
@@ -31,7 +31,7 @@ export async function bundleProgram(path: string): Promise<string> {
     format: 'esm',
     target: 'node22',
     conditions: ['billonce-source'],
-    external: ['pg'],
+    external: ['libsql', 'pg'],
     plugins: [{ name: 'thread', setup: (bundler) => bundler.onLoad({ filter: /sqlite[\\/]program\.ts$/ }, thread) }],
   })
   // Another worker may be running the same program, so replace the file in one step.

@@ -31,6 +31,7 @@ import { casesOfRun } from '../../support/length.ts'
 import { isOurServer, startPostgres, startProxy } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { canMountDisk } from '../../support/disk.ts'
+import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
 
@@ -43,7 +44,7 @@ let schemas = 0
 
 beforeAll(async () => {
   // Delay the WAL writer, so that a crash loses asynchronous commits.
-  server = await startPostgres(['wal_writer_delay=10s'])
+  server = await startPostgres(['wal_writer_delay=10s'], fastTmpdir())
 })
 afterAll(async () => {
   await server?.stop()

@@ -13,7 +13,7 @@ import { createTenants } from 'billonce/tenants'
 import { createFakeApi } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest'
-import { nodeArguments } from '../../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { BASE_URL } from '../../support/world.ts'
@@ -41,11 +41,11 @@ afterAll(async () => {
   rmSync(folder, { recursive: true })
 })
 
-const runProgram = (name: string, ...args: string[]) =>
-  promisify(execFile)(process.execPath, [
+const runProgram = async (name: string, ...args: string[]) =>
+  await promisify(execFile)(process.execPath, [
     ...nodeArguments,
     '--expose-gc',
-    join(import.meta.dirname, 'programs', name),
+    await bundleProgram(join(import.meta.dirname, 'programs', name)),
     ...args,
   ])
 
@@ -69,6 +69,10 @@ test.runIf(process.platform === 'linux').each(['SQLite', 'PostgreSQL'])(
       signal: 'SIGKILL',
     })
     const { tenants, receiver } = setUp(name === 'SQLite' ? sqliteJournal({ path }) : postgresJournal({ pool }))
+
+    // With a backlog, `start()` first waits for a random part of two seconds.
+    const random = vi.spyOn(Math, 'random').mockReturnValue(0.05)
+    onTestFinished(() => random.mockRestore())
     tenants.start()
     await expect.poll(() => listBilled(receiver), WAIT).toEqual(['counting', 'sending'])
   },

@@ -16,6 +16,8 @@ export interface ServerOptions {
   readonly forms?: FormProvider
   readonly port?: number
   readonly callsStart?: boolean
+  /** Shortens random delays, such as the up to two seconds before `start()` sends a backlog. */
+  readonly hasShortJitter?: boolean
   /** Kills the process once a try's result is stored, before the order ships or the page gets a response. */
   readonly diesAfterResponse?: boolean
   /** The page's files, by path. */
@@ -32,6 +34,7 @@ const die = options.diesAfterResponse ? () => process.kill(process.pid, 'SIGKILL
 const { billing, routes } = options.forms
   ? createFormCheckout(options.providerUrl, journal, options.forms)
   : createCheckout(options.providerUrl, journal, die)
+if (options.hasShortJitter) Math.random = () => 0.05
 if (options.callsStart) billing.start()
 
 const server = createServer((request, response) => {
