@@ -8,7 +8,7 @@ import { openInChromium } from './chromium.ts'
 import { median, progress, ratios, report } from './report.ts'
 import { roundsOr, sized } from './size.ts'
 
-const ROUNDS = roundsOr(2)
+const ROUNDS = roundsOr(5)
 const OLD_SALES = sized(20_000, 500)
 const WAITING_SALES = sized(1000, 30)
 /** The store polls 1,000 rows every ten seconds, so this covers two polls. */
@@ -113,8 +113,8 @@ try {
       await call('launch()')
       if (variant === listening) launches.push(await call<Launch>(`showList(${WAITING_SALES})`))
 
-      // Without a listener there is no poll to wait for.
-      if (round === ROUNDS) variant.cpuPercent = await measureCpuPercent(variant === listening ? REST_MS : REST_MS / 2)
+      // Both rest equally long, so that their sending starts in the same conditions.
+      if (round === ROUNDS) variant.cpuPercent = await measureCpuPercent(REST_MS)
 
       const sending = await call<Sending>('sendBacklog()')
       assert.equal(sending.succeeded, WAITING_SALES, 'sales that were sent')
