@@ -62,7 +62,7 @@ const MAY_BE_PAID = {
   message: /mail|notif|webhook|receipt/,
   failedCancel: /(void|cancel|cancell?ation)(fail|declin|reject|error)|failed(to)?(void|cancel)/,
   payout: /(pending|awaiting)settlement|settlementpending|payout/,
-  nothingWrong: /^no.*required|notrequired|noerror/,
+  nothingWrong: /^(nothing|no(?!t)).*required|notrequired|noerror/,
   captured: /^(paid|captured)|auth(ori[sz]ed?)?(and)?capture(?!fail|declin)/,
 }
 

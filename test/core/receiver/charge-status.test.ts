@@ -83,6 +83,7 @@ describe('the rule', () => {
     [{ order_status: 'pending' }, 'paid', 'paid'],
     [{ status: 200 }, 'paid', 'paid'],
     [{ state: 'pending', status: true }, 'paid', 'paid'],
+    [{ status: 'not_captured_review_required' }, 'held, logged', 'held, logged'],
     [{ status: false }, 'held, logged', 'held, logged'],
     [{ status: 200, paymentState: 'pending' }, 'held, logged', 'held, logged'],
     [{ status: '', trade_state: 'NOTPAY' }, 'held, logged', 'held, logged'],
