@@ -7,7 +7,7 @@
  * Run it again: finished events are answered from the journal, without a request. It sends to BILLING_URL, or else
  * to a fake server that loses responses and declines one card. It exits with 1 while an event is unbilled, as that one is.
  */
-import { createBillingClient, OperationConflictError } from 'billonce'
+import { createBillingClient, OperationConflictError, standard } from 'billonce'
 import type { Outcome } from 'billonce'
 import { chaos, createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
@@ -75,6 +75,7 @@ const billing = createBillingClient({
   // The fake server's URL changes on each run. A fixed endpoint ID lets later runs find the same journal entries.
   endpoint: 'billing',
   scope: 'acme/test',
+  dialect: standard({ statuses: { paid: 'succeeded', '*': 'processing' } }), // an unknown status is not paid
   operationIds: 'local', // only this journal sends these IDs; if it is lost, a rerun can bill twice
   credentials: { authorization: `Bearer ${process.env['BILLING_KEY'] ?? 'sk_test_acme'}` },
 })
