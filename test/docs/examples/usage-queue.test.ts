@@ -57,12 +57,15 @@ test('usage-queue: killed before, in and after the report, and every count is bi
   const receiver = createFakeApi()
   let worker: ChildProcess | undefined
   let moment = 'taken'
+  let reportsBeforeKill = 0
   const holder = await pool.connect()
   let lock: Promise<unknown> | undefined
   await using server = await startServer({
     async handle(request) {
       if (moment === 'taken') worker?.kill('SIGKILL')
       if (worker?.killed === true) return { how: 'closed' }
+      // Bill only one of the concurrent reports before the kill, or the next worker might have nothing left to bill.
+      if (moment === 'billed' && reportsBeforeKill++ > 0) return { how: 'closed' }
       // Nobody can mark the job as done while this lock is held.
       if (moment === 'reported')
         await (lock ??= holder.query(`BEGIN; SELECT FROM pgboss.job WHERE state = 'active' FOR UPDATE`))
@@ -80,7 +83,10 @@ test('usage-queue: killed before, in and after the report, and every count is bi
       const ended = once(worker, 'exit')
       const waiting = `FROM pg_stat_activity WHERE wait_event_type = 'Lock'`
       if (moment === 'reported') {
-        while (!(await isThere(`SELECT ${waiting}`))) await sleep(10)
+        // Before the first report, a wait is for one of pg-boss's own locks.
+        const isBlocked = async () =>
+          lock !== undefined && (await isThere(`SELECT ${waiting} AND wait_event <> 'advisory'`))
+        while (!(await isBlocked())) await sleep(10)
         worker.kill('SIGKILL')
       }
       expect(await ended).toEqual([null, 'SIGKILL'])
