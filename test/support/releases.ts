@@ -17,6 +17,7 @@ export const RELEASES = {
   '0.10.0': '2a6705c1',
   '0.11.0': 'dcef73df',
   '0.12.0': '78d5217e',
+  '0.13.0': 'e2d0adc2',
 }
 export type Release = keyof typeof RELEASES
 export const ALL_RELEASES = Object.keys(RELEASES) as Release[]
