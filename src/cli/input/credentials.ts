@@ -186,7 +186,7 @@ export const CREDENTIALS_HELP = `Credentials:
                               also states the scope and endpoint:
                               { "headers": { … }, "scope": "org_42/live",
                                 "endpoint": "https://api.example.com" }
-  --header 'name: value'      visible to other users in the process list
+  --header "name: value"      visible to other users in the process list
 Credentials are sent to one endpoint only: the one in the credentials file, the
 config module (baseUrl or endpoint) or --endpoint, or the journal's only one.
 Credentials without a scope are used for one scope only; choose it with --scope.
