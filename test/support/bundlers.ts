@@ -149,7 +149,6 @@ async function byWebpack(request: BuildRequest): Promise<Parts> {
       // With an unknown runtime, ES module output is the only way to load a second chunk.
       ...(target === 'none' ? { module: true } : {}),
     },
-    experiments: { outputModule: target === 'none' },
     devtool: false,
     // Its minifier takes seconds, and the other targets would add no coverage.
     optimization: { minimize: target === 'browser' || target === 'node' },

@@ -5,7 +5,12 @@
  */
 import { fetchWithLazyBody as send } from './lazy-body.ts'
 
-export const fetchWithLazyBody: typeof send = (runtimeName, input, init, beforeSend) => {
+export function fetchWithLazyBody(
+  runtimeName: string,
+  input: string | URL | Request,
+  init: RequestInit | undefined,
+  beforeSend: () => void,
+): Promise<Response> | undefined {
   const response = send(runtimeName, input, init, beforeSend)
   // Batch only in Node. A test that fakes `setImmediate` can make `scheduler.yield()` hang in Bun, but not in Node.
   return runtimeName.startsWith('Node') ? response?.then(waitForEndOfTurn) : response

@@ -9,10 +9,11 @@ import { mkdtempSync } from 'node:fs'
 import { join } from 'node:path'
 import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
+import { transform } from 'esbuild'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
-import { bundlersOfRun } from '../../support/bundlers.ts'
+import { bundle, bundlerNames, bundlersOfRun } from '../../support/bundlers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page, RealBrowser } from '../../support/real-browser.ts'
 import { openSamples } from '../../support/sample-builds.ts'
@@ -136,4 +137,26 @@ describe.each(enginesOfRun)('%s', (engine) => {
     expect(charges).toHaveLength(2)
     expect(charges[1]?.body).toBe(charges[0]?.body)
   })
+})
+
+test.each(bundlerNames)('a minified page with a custom write bills and closes when bundled by %s', async (bundler) => {
+  const entry = join(samples.folder, 'sample/custom-write.js')
+  const outDir = join(samples.folder, 'built', `${bundler}-custom-write`)
+  const built = (await bundle(bundler, { target: 'browser', entry, outDir })).files.get('app.js')!
+  // Rollup has no minifier of its own.
+  const code = bundler === 'rollup' ? (await transform(built, { minify: true })).code : built
+
+  const { browser, receiver } = await openApplication('chromium')
+  await using _closing = browser
+  browser.handle('/app.js', async () => new Response(code, { headers: { 'content-type': 'text/javascript' } }))
+
+  const result = await browser.run(async (_page, src) => {
+    await new Promise((onload, onerror) => {
+      document.head.append(Object.assign(document.createElement('script'), { type: 'module', src, onload, onerror }))
+    })
+    return await (globalThis as unknown as { sample(): Promise<object> }).sample()
+  }, '/app.js')
+
+  expect(result).toEqual({ status: 'succeeded', alerts: [] })
+  expect(receiver.ledger.effects).toHaveLength(1)
 })
