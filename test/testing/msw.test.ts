@@ -65,8 +65,13 @@ test('surfaces faults as real network failures', async () => {
   }
   expect((await post(fetch, { base })).status).toBe(204)
   for (let at = 0; at < 2; at++) {
-    const stalled = post(fetch, { base, signal: AbortSignal.timeout(100) }).then((answer) => answer.text())
-    await expect(stalled).rejects.toThrow('timeout')
+    const client = new AbortController()
+    const received = receiver.ledger.requests.length
+    const stalled = post(fetch, { base, signal: client.signal }).then((answer) => answer.text())
+    await expect.poll(() => receiver.ledger.requests.length).toBe(received + 1)
+
+    setTimeout(() => client.abort(), 100)
+    await expect(stalled).rejects.toThrow('aborted')
   }
   expect(await shortOf(await post(fetch, { base }))).toMatchObject({ status: 200, replayed: true })
   expect(receiver.ledger.effects).toHaveLength(1)

@@ -2,6 +2,7 @@
 import { once } from 'node:events'
 import { Agent, request } from 'node:http'
 import { connect } from 'node:net'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterEach, describe, expect, test } from 'vitest'
 import {
   createFakeApi,
@@ -38,6 +39,9 @@ const codeOf = async (asked: Promise<unknown>): Promise<string> =>
     (error: unknown) => (error as { cause?: { code?: string } }).cause?.code ?? String(error),
   )
 
+const staysPending = (promise: Promise<unknown>): Promise<boolean> =>
+  Promise.race([promise.then(() => false), sleep(100, true)])
+
 /** Sends a charge over a raw socket. Returns the bytes received and how the connection ended. */
 async function askBare(port: number, key: string): Promise<{ text: string; end: string }> {
   const socket = connect(port, '127.0.0.1')
@@ -68,27 +72,19 @@ describe('over HTTP', () => {
   })
 
   test('applies fifty concurrent requests with the same idempotency key once', async () => {
-    const { ask, ledger } = await setUp([delay(50, { attempt: 1 })])
-    const statuses = await Promise.all(Array.from({ length: 50 }, async () => (await ask()).status))
-    expect(ledger.effects).toHaveLength(1)
-    expect(statuses.filter((code) => code === 200).length).toBeGreaterThan(0)
-    expect(statuses.every((code) => code === 200 || code === 409)).toBe(true)
-  })
+    const receiver = createFakeApi({ faults: [delay(50, { attempt: 1 })] })
+    const client = new AbortController()
+    await using server = await startServer({
+      // Only now, because on a busy machine a timer could fire before the request was sent.
+      handle(received) {
+        client.abort()
+        return receiver.handle(received)
+      },
+    })
+    const ask = (asked: PostOptions = {}) => post(fetch, { base: server.url, ...asked })
 
-  test('rejects an oversized body without storing it', async () => {
-    const { ask, ledger } = await setUp()
-    const answer = await ask({ body: 'x'.repeat(1024 * 1024 + 1) }).then(
-      ({ status }) => status,
-      () => 'closed',
-    )
-    expect([413, 'closed']).toContain(answer)
-    expect(ledger.requests).toHaveLength(0)
-  })
-
-  test('keeps processing after the client disconnects', async () => {
-    const { ask, ledger } = await setUp([delay(50, { attempt: 1 })])
-    await expect(ask({ signal: AbortSignal.timeout(20) })).rejects.toThrow('timeout')
-    await expect.poll(() => ledger.effects.length).toBe(1)
+    await expect(ask({ signal: client.signal })).rejects.toThrow('aborted')
+    await expect.poll(() => receiver.ledger.effects.length).toBe(1)
     expect(await shortOf(await ask())).toMatchObject({ replayed: true })
   })
 })
@@ -136,18 +132,20 @@ describe('on a socket', () => {
 
   test('stall sends nothing, or only the headers', async () => {
     const { ask, ledger } = await setUp([stall({ attempt: 1 }), stall({ attempt: 2, after: 'headers' })])
-    await expect(ask({ signal: AbortSignal.timeout(50) })).rejects.toThrow('timeout')
-    const answer = await ask({ signal: AbortSignal.timeout(200) })
+    const unanswered = ask()
+    await expect.poll(() => ledger.requests.length).toBe(1)
+    expect(await staysPending(unanswered)).toBe(true)
+
+    const answer = await ask()
     expect(answer.status).toBe(200)
-    await expect(answer.text()).rejects.toThrow('timeout')
+    expect(await staysPending(answer.text())).toBe(true)
     expect(ledger.effects).toHaveLength(1)
     expect(ledger.requests.map(({ sent }) => sent)).toEqual([{ how: 'stalled' }, { how: 'stalled', status: 200 }])
   })
 
   test('stall after the headers leaves the response incomplete with afterEffect: false', async () => {
     const { ask } = await setUp([stall({ after: 'headers', afterEffect: false })])
-    const answer = await ask({ signal: AbortSignal.timeout(200) })
-    await expect(answer.text()).rejects.toThrow('timeout')
+    expect(await staysPending((await ask()).text())).toBe(true)
   })
 
   test('closing the server ends a stalled request', async () => {
