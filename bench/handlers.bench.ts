@@ -2,7 +2,8 @@
  * How long it takes to find ten due `onSettled` handlers beside old entries and beside open ones, compared with a journal
  * that has nothing else. call.bench.ts measures what a handler adds to a call.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { JournalStore } from 'billonce/extend'
@@ -79,5 +80,5 @@ try {
   for (const journal of journals) await journal.close()
   await pool.end()
   await server.stop()
-  rmSync(folder, { recursive: true, force: true })
+  await rm(folder, { recursive: true, force: true })
 }

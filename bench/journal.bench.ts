@@ -3,7 +3,8 @@
  * operation is a durable insert and a durable update with a random key. Also measures event loop delay.
  */
 import assert from 'node:assert/strict'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -95,5 +96,5 @@ try {
   await bare.close()
   await flushed.close()
   await lazy.close()
-  rmSync(folder, { recursive: true, force: true })
+  await rm(folder, { recursive: true, force: true })
 }

@@ -3,7 +3,8 @@
  * caller's cost is measured.
  */
 import assert from 'node:assert/strict'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
@@ -104,5 +105,5 @@ try {
     await billing.close({ withinMs: 0 })
     await journal.close()
   }
-  rmSync(folder, { recursive: true, force: true })
+  await rm(folder, { recursive: true, force: true })
 }

@@ -4,7 +4,8 @@
  * requests, which shows how much of that cost is the database's.
  */
 import assert from 'node:assert/strict'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { JournalStore } from 'billonce/extend'
@@ -147,5 +148,5 @@ try {
   await Promise.all([sqlite.close(), postgres.close()])
   await pool.end()
   await server.stop()
-  rmSync(folder, { recursive: true })
+  await rm(folder, { recursive: true })
 }

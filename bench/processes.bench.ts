@@ -6,7 +6,8 @@
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -64,7 +65,7 @@ try {
       samples?.fair.push(Math.min(...rates) / Math.max(...rates))
       samples?.p99Ms.push(Math.max(...found.map(({ p99Ms }) => p99Ms)))
       samples?.maxMs.push(Math.max(...found.map(({ maxMs }) => maxMs)))
-      for (const end of ['', '-wal', '-shm']) rmSync(path + end, { force: true })
+      for (const end of ['', '-wal', '-shm']) await rm(path + end, { force: true })
       progress(`round ${round + 1} of ${ROUNDS}: ${count} processes`)
     }
   }
@@ -95,5 +96,5 @@ try {
     details: Object.fromEntries(figures),
   })
 } finally {
-  rmSync(folder, { recursive: true, force: true })
+  await rm(folder, { recursive: true, force: true })
 }

@@ -6,7 +6,8 @@
 import { spawn } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -76,5 +77,5 @@ async function runServer(): Promise<void> {
   console.log(`server  requests: ${requests}, billed: ${billed}`)
   if (billed !== 1) process.exitCode = 1
   server.close().closeAllConnections()
-  rmSync(folder, { recursive: true, force: true })
+  await rm(folder, { recursive: true, force: true })
 }

@@ -8,7 +8,8 @@
  */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { journaledFetch, stripeApi } from 'billonce/fetch'
@@ -69,6 +70,6 @@ async function watch(): Promise<void> {
     if (code !== 0 || fakeStripe.ledger.refunds.length !== 1) process.exitCode = 1
   } finally {
     await server.close()
-    rmSync(folder, { recursive: true, force: true })
+    await rm(folder, { recursive: true, force: true })
   }
 }

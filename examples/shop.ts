@@ -8,7 +8,8 @@
  */
 import { fork, type ChildProcess } from 'node:child_process'
 import { EventEmitter, once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -121,6 +122,6 @@ async function runScenario(): Promise<void> {
   } finally {
     shop.kill('SIGKILL')
     await Promise.all([billingServer.close(), warehouse.close()])
-    rmSync(folder, { recursive: true, force: true, maxRetries: 3 })
+    await rm(folder, { recursive: true, force: true, maxRetries: 3 })
   }
 }

@@ -1,5 +1,5 @@
 // Replaces the SQLite journal's worker modules in dist with one string, in dist/core/journal/sqlite/program.js.
-import { rmSync, writeFileSync } from 'node:fs'
+import { unlinkSync, writeFileSync } from 'node:fs'
 import { threadProgram } from './thread-program.mjs'
 
 const { text, modules } = await threadProgram()
@@ -7,5 +7,5 @@ writeFileSync('dist/core/journal/sqlite/program.js', `export const program = ${J
 // Modules outside sqlite/, such as the entry states, are also used by the main thread and must stay.
 for (const path of modules.filter((module) => module.startsWith('src/core/journal/sqlite/'))) {
   const name = path.replace(/^src/, 'dist').replace(/\.ts$/, '')
-  for (const end of ['.js', '.d.ts', '.d.ts.map']) rmSync(name + end)
+  for (const end of ['.js', '.d.ts', '.d.ts.map']) unlinkSync(name + end)
 }

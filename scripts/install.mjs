@@ -3,21 +3,27 @@
 // A plain `npm ci` leaves out the tools workspace (`workspaces=false` in .npmrc). npm runs that same install for every
 // user who installs billonce from git, and the tools would make it several times slower.
 //
-// With the argument `runtime`, it installs only the production dependencies.
+// With the argument `runtime`, it installs only the production dependencies, and with `root` all but the tools.
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 
-const isRuntimeOnly = process.argv[2] === 'runtime'
+const SELECTIONS = {
+  runtime: '--omit=dev',
+  root: '--include=dev',
+  all: '--workspaces --include-workspace-root --include=dev',
+}
+
+const [mode = 'all'] = process.argv.slice(2)
+const isRuntimeOnly = mode === 'runtime'
 // npm writes this file last, so it is missing after an interrupted install.
 const hiddenLockfile = 'node_modules/.package-lock.json'
 
 if (!isInstalled()) {
-  const selection = isRuntimeOnly ? '--omit=dev' : '--workspaces --include-workspace-root --include=dev'
   // `npm ci` starts from nothing, which takes minutes. After a pull, only the changed packages have to be installed.
-  const isUpdate = !isRuntimeOnly && existsSync(hiddenLockfile) && existsSync('node_modules/billonce-tools')
+  const isUpdate = mode === 'all' && existsSync(hiddenLockfile) && existsSync('node_modules/billonce-tools')
   // The sources run without a build, so no lifecycle script is needed.
   // Some tools ask for a newer Node than billonce does, and npm warns of each (EBADENGINE) even if it omits them.
-  const command = `npm ${isUpdate ? 'install --no-save' : 'ci'} --ignore-scripts --loglevel=error ${selection}`
+  const command = `npm ${isUpdate ? 'install --no-save' : 'ci'} --ignore-scripts --loglevel=error ${SELECTIONS[mode]}`
   console.error(`Installing the locked packages: ${command}`)
   // npm's output goes to stderr, because the stdout of the calling script may be parsed.
   process.exitCode = spawnSync(command, { shell: true, stdio: ['ignore', 2, 2] }).status ?? 1

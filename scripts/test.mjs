@@ -1,32 +1,16 @@
 // `npm test`: runs the Node tests that need only the packages of a plain `npm install`. Arguments go to vitest.
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
+import { requireSupportedNode, runNodeOrExit } from './supported-node.mjs'
 
 const VITEST = 'node_modules/vitest/vitest.mjs'
 
-const args = process.argv.slice(2)
-const [major, minor] = process.versions.node.split('.').map(Number)
-const isSupportedNode = major > 22 || (major === 22 && minor >= 13)
+requireSupportedNode()
+if (!existsSync(VITEST)) runNodeOrExit('scripts/install.mjs', 'root')
 
-process.exitCode = isSupportedNode ? await runTests() : restartOnLockedNode()
+process.exitCode = await runTests(process.argv.slice(2))
 
-function restartOnLockedNode() {
-  const hasLockedBuild = process.platform === 'linux' && process.arch === 'x64'
-  const status = hasLockedBuild ? spawnSync('bash', ['dev', '_npm-test', ...args], { stdio: 'inherit' }).status : null
-  if (status !== null) return status
-
-  console.error(
-    `Node 22.13 or newer is needed, found: v${process.versions.node}. See https://nodejs.org or your version manager.`,
-  )
-  return 1
-}
-
-async function runTests() {
-  if (!existsSync(VITEST)) {
-    console.error('vitest is not installed. Run `npm install` first.')
-    return 1
-  }
-
+async function runTests(args) {
   // A static import would end in a SyntaxError on an older Node, which has no `globSync`.
   const { findTestsThatNeedTools } = await import('./needs-tools.mjs')
   const leftOut = findTestsThatNeedTools()

@@ -1,5 +1,6 @@
 /** Links of the pages: to files of the repository that are no pages, and the check that each of them leads somewhere. */
-import { cpSync, existsSync, globSync, readFileSync } from 'node:fs'
+import { existsSync, globSync, readFileSync } from 'node:fs'
+import { cp } from 'node:fs/promises'
 import { dirname, join, relative } from 'node:path'
 import type { MarkdownEnv, MarkdownRenderer } from 'vitepress'
 
@@ -58,8 +59,8 @@ export function followFiles(root: string) {
 }
 
 /** Throws if a link, or the heading that it names, does not exist in the site. */
-export function finishLinks(root: string, site: string): void {
-  for (const source of sources) cpSync(join(root, source), join(site, 'source', `${source}.txt`))
+export async function finishLinks(root: string, site: string): Promise<void> {
+  for (const source of sources) await cp(join(root, source), join(site, 'source', `${source}.txt`))
   const pages = new Map(
     globSync('**/*.html', { cwd: site }).map((page) => [page, readFileSync(join(site, page), 'utf8')]),
   )

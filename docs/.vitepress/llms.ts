@@ -1,13 +1,14 @@
 /** `llms.txt`: the table of contents for language models, with links to each page as Markdown. */
-import { cpSync, existsSync, globSync, writeFileSync } from 'node:fs'
+import { existsSync, globSync, writeFileSync } from 'node:fs'
+import { cp } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { DefaultTheme, SiteConfig } from 'vitepress'
 
 /** The copies keep the folders of the repository, so the links between them work. */
-export function writeLlmsText({ srcDir, outDir, pages, site }: SiteConfig<DefaultTheme.Config>): void {
-  for (const page of pages) cpSync(join(srcDir, page), join(outDir, 'markdown', page))
+export async function writeLlmsText({ srcDir, outDir, pages, site }: SiteConfig<DefaultTheme.Config>): Promise<void> {
+  for (const page of pages) await cp(join(srcDir, page), join(outDir, 'markdown', page))
   for (const copy of globSync('**/*.txt', { cwd: join(outDir, 'source') })) {
-    cpSync(join(outDir, 'source', copy), join(outDir, 'markdown', copy.slice(0, -'.txt'.length)))
+    await cp(join(outDir, 'source', copy), join(outDir, 'markdown', copy.slice(0, -'.txt'.length)))
   }
   const lines = [`# ${site.title}`, '', `> ${site.description}`]
   for (const group of site.themeConfig.sidebar as DefaultTheme.SidebarItem[]) {

@@ -1,7 +1,8 @@
 /** `./dev card-checkout`: serves the shop and the fake providers. PORT sets the shop's port; the default is 4176. */
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -39,7 +40,7 @@ export async function startExample(port = 0) {
   const close = async (): Promise<void> => {
     server.close()
     for (const shop of shops) await shop.close()
-    rmSync(folder, { recursive: true, force: true })
+    await rm(folder, { recursive: true, force: true })
   }
   return { url, close }
 }

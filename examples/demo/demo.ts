@@ -1,6 +1,7 @@
 /** `./dev demo`: runs billonce and two plain programs through the same failures, and prints what the server billed. */
 import { setMaxListeners } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs, styleText } from 'node:util'
@@ -33,7 +34,7 @@ for (const [signal, exitCode] of [
 process.stdout.on('error', () => interrupted.abort()) // as in `./dev demo | head`
 const folder = mkdtempSync(join(tmpdir(), 'billonce-demo-'))
 // The child processes have exited by then.
-process.on('exit', () => rmSync(folder, { recursive: true, force: true, maxRetries: 3 }))
+process.once('beforeExit', () => void rm(folder, { recursive: true, force: true, maxRetries: 3 }))
 
 try {
   await demo()

@@ -2,7 +2,7 @@
  * `recordEvidence()` with webhooks, lookups and manual decisions. Evidence never reverses a final state: a
  * contradiction is stored until a manual decision resolves it.
  */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createBillingClient, defineWrite, EvidenceRefusedError, NotFoundError, standard } from 'billonce'
@@ -13,6 +13,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, loseResponse, savedFailure, status, wrongReceipt } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
+import { removeTree } from '../support/files.ts'
 import { BASE_URL, coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 import {
@@ -732,7 +733,7 @@ test('keeps evidence and contradictions across restarts', async () => {
     })
     expect(receiver.ledger.effects).toHaveLength(1)
   } finally {
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 })
 

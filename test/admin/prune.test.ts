@@ -1,5 +1,5 @@
 /** `prune()` on stores with and without the optional `listPrunable` method. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { memoryJournal } from 'billonce'
@@ -7,6 +7,7 @@ import { prune } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { coffee, setUp, viewsOf } from '../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000 })
@@ -18,7 +19,7 @@ beforeEach(() => {
 })
 afterEach(async () => {
   await Promise.all(opened.splice(0).map((journal) => journal.close()))
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 const journals: Readonly<Record<string, () => JournalStore>> = {

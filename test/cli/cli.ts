@@ -1,6 +1,6 @@
 /** Helpers that run the command line and create sample journals. */
 import { spawn } from 'node:child_process'
-import { cpSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Writable } from 'node:stream'
@@ -13,6 +13,7 @@ import { createFakeApi, savedFailure, status, wrongReceipt } from 'billonce/test
 import { vi } from 'vitest'
 import { run } from '../../src/cli/program.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
 export interface CliResult {
@@ -106,7 +107,7 @@ export function temporaryFolder(parent: string = tmpdir()): Folder {
   return {
     path,
     file: (name) => join(path, name),
-    remove: () => rmSync(path, { recursive: true, force: true }),
+    remove: () => removeTree(path),
   }
 }
 
@@ -170,6 +171,6 @@ export async function makeJournal(at: string | JournalStore): Promise<void> {
 /** Copies a folder, so that a test can change its files. */
 export function copyFolder(from: Folder): Folder {
   const copy = temporaryFolder()
-  cpSync(from.path, copy.path, { recursive: true })
+  copyTree(from.path, copy.path)
   return copy
 }

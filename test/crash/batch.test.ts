@@ -3,7 +3,7 @@
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -14,6 +14,7 @@ import { createFakeApi, loseResponse } from 'billonce/testing'
 import type { LedgerRequest } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { isLong } from '../support/length.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
@@ -85,6 +86,6 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
   } finally {
     for (const child of children) child.kill('SIGKILL')
     await server.close()
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 }, 180_000)

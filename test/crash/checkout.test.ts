@@ -1,5 +1,5 @@
 /** Kills a server with `checkoutRoutes` during a try, and restarts it on its journal. No webhooks are delivered. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { chromium } from 'playwright'
@@ -7,6 +7,7 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { bundlePage } from '../../examples/card-checkout/serve.ts'
 import { renderCheckout } from '../../examples/card-checkout/views.ts'
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
+import { removeTree } from '../support/files.ts'
 import { SOON, startProvider, startServer } from './checkout-setup.ts'
 import { PRICE } from './programs/checkout-routes.ts'
 import type { ServerOptions } from './programs/checkout-server.ts'
@@ -21,7 +22,7 @@ const CARDS = [
 
 async function setUp(files: ServerOptions['files'] = {}) {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-checkout-'))
-  onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
+  onTestFinished(() => removeTree(folder))
   const provider = await startProvider()
   const start = (options: Partial<ServerOptions> = {}) =>
     startServer({ providerUrl: provider.url, database: join(folder, 'journal.sqlite'), files, ...options })

@@ -1,5 +1,5 @@
 /** A shop with forms: a fake provider over HTTP, server processes on one journal, and a page's requests. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
@@ -10,6 +10,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { Pool } from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
 import { listen } from '../../examples/card-checkout/serve.ts'
+import { removeTree } from '../support/files.ts'
 import { FakeMollie, FakeRazorpay } from '../support/providers/index.ts'
 import { repeatWhileChecking, SOON, startServer } from './checkout-setup.ts'
 import type { ServerOptions } from './programs/checkout-server.ts'
@@ -54,7 +55,7 @@ export async function openShop(name: FormProvider['name'], postgresUrl?: string)
     await journal.close()
     await pool?.end()
     close()
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   })
 
   /** Resolves to a summary, such as `200 succeeded`, `503 checking` or `form order_1`. */

@@ -3,7 +3,7 @@
  * and for a retry. Skipped with a message where strace is missing or not permitted.
  */
 import { execFile, spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -11,6 +11,7 @@ import { promisify } from 'node:util'
 import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
 const canTrace = spawnSync('strace', ['-f', '-o', '/dev/null', 'true']).status === 0
@@ -63,6 +64,6 @@ test.skipIf(!canTrace)('syncs the journal to disk before each request is sent', 
       since = request + 1
     }
   } finally {
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 })

@@ -4,7 +4,7 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -12,6 +12,7 @@ import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterEach, beforeEach, expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { isFull } from '../support/length.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
@@ -21,7 +22,7 @@ beforeEach(() => {
   folder = mkdtempSync(join(tmpdir(), 'billonce-kill-'))
 })
 afterEach(() => {
-  rmSync(folder, { recursive: true, force: true })
+  removeTree(folder)
 })
 
 interface Run {

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync, statSync } from 'node:fs'
+import { mkdtempSync, statSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -12,6 +12,7 @@ import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const program = await bundleProgram(join(import.meta.dirname, 'programs/life.ts'))
@@ -46,7 +47,7 @@ async function live(
     child.kill('SIGKILL')
     await ended
     await server.close()
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 }
 

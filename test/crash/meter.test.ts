@@ -2,7 +2,7 @@
 // @module-tag full
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -11,6 +11,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, loseResponse } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const program = await bundleProgram(join(import.meta.dirname, 'programs/meter.ts'))
@@ -65,6 +66,6 @@ test('reports every count once when the meter process is repeatedly killed', asy
     await journal.close()
   } finally {
     await server.close()
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 }, 120_000)

@@ -1,12 +1,13 @@
 /** Uses strace to check that a commit of `sqlJournal` to a local file is flushed before its request is sent. */
 import { execFile, spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, realpathSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync, realpathSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const canTrace = spawnSync('strace', ['-o', '/dev/null', 'true']).status === 0
@@ -18,7 +19,7 @@ let program: Promise<string> | undefined
 /** Returns the last two file operations before each request, with paths relative to the database's folder. */
 async function traceCharges(kind: string): Promise<string[][]> {
   const folder = realpathSync(mkdtempSync(join(tmpdir(), 'billonce-sql-order-')))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
+  onTestFinished(() => removeTree(folder))
   await using server = await startServer(createFakeApi())
 
   // These drivers write on the main thread, which also sends the requests, so no other thread is traced.

@@ -5,11 +5,12 @@ import { createStripe } from 'billonce/testing/stripe'
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { casesOfRun } from '../support/length.ts'
 import { findFreePort } from '../support/free-port.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
@@ -51,7 +52,7 @@ test.each(casesOfRun([500, 100, 250, 350, 650, 800]))(
       shop.kill('SIGKILL')
       await page.close()
       await server.close()
-      rmSync(folder, { recursive: true, force: true })
+      removeTree(folder)
     }
   },
   30_000,

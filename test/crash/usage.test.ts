@@ -8,11 +8,12 @@ import { createStripe } from 'billonce/testing/stripe'
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { shareOf } from '../support/length.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
@@ -42,6 +43,6 @@ test(`reports ${EVENTS} events to Stripe once each across four kills`, { timeout
     expect(requests.filter(({ faults }) => faults.includes('lose-reply')).length).toBeGreaterThan(EVENTS / 200)
   } finally {
     worker?.kill('SIGKILL')
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 })

@@ -2,7 +2,7 @@
 // React DOM remembers the document that it finds when it loads, so this file must not share a process.
 // @vitest-environment-options { "process": "card-week" }
 // @module-tag full
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import * as billonceReact from 'billonce/react'
@@ -14,6 +14,7 @@ import * as jsxRuntime from 'react/jsx-runtime'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { builtinEnvironments } from 'vitest/runtime'
 import { DAY_MS, HOUR_MS } from '../../src/core/model/time.ts'
+import { removeTree } from '../support/files.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { virtualTime } from '../support/world.ts'
 import { blocksOf, textOf } from './markdown.ts'
@@ -61,7 +62,7 @@ test('each order is charged once, and the page says what is true', async () => {
   const root = createRoot(document.body.appendChild(document.createElement('main')))
   onTestFinished(() => {
     root.unmount()
-    rmSync(folder, { recursive: true })
+    removeTree(folder)
   })
   const read = (): string => document.querySelector('[role=status]')?.textContent ?? ''
   const expectText = async (text: string): Promise<void> => {

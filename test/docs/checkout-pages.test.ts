@@ -2,7 +2,7 @@
 // React DOM and Vue remember the document that they find when they load, so this file must not share a process.
 // @vitest-environment-options { "process": "checkout-pages" }
 import { execFileSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { memoryJournal } from 'billonce'
@@ -15,6 +15,7 @@ import { builtinEnvironments } from 'vitest/runtime'
 import type { Ref } from 'vue'
 import { openShop } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
+import { removeTree } from '../support/files.ts'
 import { installApp } from '../support/install-app.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
@@ -45,7 +46,7 @@ beforeEach(() => {
 afterEach(() => {
   vi.unstubAllGlobals()
   vi.unstubAllEnvs()
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 /** Imports the page's first code block that has `marker`, by default one that defines or calls the function `name`. */
@@ -173,7 +174,7 @@ test('the Vue composable pays, and follows a change of the order', async () => {
 
 test('the Svelte page pays after a decline', { tags: ['long'], timeout: 300_000 }, async () => {
   const app = installApp('svelte')
-  onTestFinished(() => rmSync(app, { recursive: true }))
+  onTestFinished(() => removeTree(app))
   type Compiler = { compile: (source: string, options: object) => { js: { code: string } } }
   const { compile } = createRequire(join(app, 'package.json'))('svelte/compiler') as Compiler
   writeFileSync(

@@ -1,12 +1,13 @@
 /** Runs the server recipes of docs/stripe-setup.md, each as a process. Next.js is in next.test.ts. */
 // @module-tag full
-import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import { beforeAll, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { mistakesIn } from '../support/compile.ts'
+import { removeTree } from '../support/files.ts'
 import { findFreePort } from '../support/free-port.ts'
 import { installApp } from '../support/install-app.ts'
 import { nodeArguments } from '../support/node-program.ts'
@@ -82,7 +83,7 @@ function useApp(name: string): (program: string, check?: (url: string) => Promis
   let folder: string
   beforeAll(() => {
     folder = installApp(name)
-    return () => rmSync(folder, { recursive: true, force: true })
+    return () => removeTree(folder)
   }, 900_000)
   return async (program, check) => {
     const options = { module: 'nodenext', target: 'es2023', types: ['node'], strict: true, skipLibCheck: true }

@@ -1,14 +1,15 @@
 /** Runs the GitHub and SQLite examples of docs/webhooks.md. readme.test.ts compiles its TypeScript. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import type { EventSource } from 'billonce/inbox'
 import { afterAll, expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-docs-'))
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 /** Runs the code block that contains this string. */
 async function run(text: string, change: (code: string) => string): Promise<unknown> {

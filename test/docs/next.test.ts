@@ -1,6 +1,6 @@
 /** Runs examples/nextjs with `next build`, `next start` and `next dev`, PostgreSQL and Chromium. */
 import { execFile } from 'node:child_process'
-import { appendFileSync, cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { appendFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { createCredits } from 'billonce/credits'
@@ -13,6 +13,7 @@ import type { Browser, Page } from 'playwright'
 import { afterAll, afterEach, beforeAll, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { findFreePort } from '../support/free-port.ts'
 import { installApp } from '../support/install-app.ts'
 import { BUILD_ENV, NEXT, startServices } from '../support/nextjs.ts'
@@ -55,7 +56,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
 
   beforeAll(async () => {
     folder = installApp('nextjs', 'examples')
-    cpSync(join(repositoryRoot, 'test/apps/next-form'), folder, { recursive: true })
+    copyTree(join(repositoryRoot, 'test/apps/next-form'), folder)
     mkdirSync(dirname(join(folder, FORM_ROUTE)), { recursive: true })
     const route = blocksOf(textOf('docs/stripe-setup.md'), 'typescript').find(({ code }) => code.includes(FORM_ROUTE))
     writeFileSync(join(folder, FORM_ROUTE), route?.code.replace('lib/billing', 'lib/card-payments') ?? '')
@@ -82,7 +83,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await app?.[Symbol.asyncDispose]()
     await pool?.end()
     await services?.[Symbol.asyncDispose]()
-    if (folder) rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
+    if (folder) removeTree(folder)
   }, 120_000)
 
   /** Opens the workspace on a new device. */

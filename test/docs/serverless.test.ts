@@ -1,6 +1,6 @@
 /** Runs the recipes of docs/serverless.md as they are printed, with fakes for the modules and servers around them. */
 import { execFile, spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readdirSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { promisify } from 'node:util'
@@ -10,6 +10,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import { build } from 'esbuild'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { removeTree } from '../support/files.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { programText } from '../support/thread-as-text.ts'
 import { bundleWorker, startWorker } from '../support/workerd.ts'
@@ -26,7 +27,7 @@ const usage = (id: string) => ({ id, customer: 'cus_1', occurredAt: new Date(Dat
 function writeProject(files: Record<string, string>): string {
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   const folder = mkdtempSync(join(repositoryRoot, '.cache/serverless-'))
-  onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
+  onTestFinished(() => removeTree(folder))
   for (const [name, code] of Object.entries(files)) {
     mkdirSync(dirname(join(folder, name)), { recursive: true })
     writeFileSync(join(folder, name), code)
@@ -163,7 +164,7 @@ test.runIf(canMount).each(['cjs', 'esm'] as const)(
     const database = await newDatabase()
     const folder = mkdtempSync(join(tmpdir(), 'billonce-lambda-'))
     onTestFinished(async () => {
-      rmSync(folder, { recursive: true, force: true })
+      removeTree(folder)
       await database.stop()
     })
     const file = format === 'esm' ? 'index.mjs' : 'index.cjs'

@@ -5,7 +5,7 @@ import { mongoJournal } from 'billonce/stores/mongodb'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import mongoose from 'mongoose'
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import pg from 'pg'
@@ -13,6 +13,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { linkTo, openFormShop } from '../backend/checkout/form-shop.ts'
 import { createTry, ORDER, summarize } from '../backend/checkout/shop.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { removeTree } from '../support/files.ts'
 import { newMongoUrl, startMongod } from '../support/mongodb.ts'
 import { nodeArguments } from '../support/node-program.ts'
 import { newDatabase } from '../support/postgres.ts'
@@ -40,7 +41,7 @@ test.for([
   ['PostgreSQL', openPostgres],
 ] as const)('an open payment ships after a switch to %s', { tags: 'full', timeout: 120_000 }, async ([, open]) => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
+  onTestFinished(() => removeTree(folder))
   const [path, backup] = [join(folder, 'journal.sqlite'), join(folder, 'old.sqlite')]
   const file = sqliteJournal({ path })
   const old = openFormShop({ journal: file })

@@ -7,16 +7,7 @@
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import {
-  copyFileSync,
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs'
+import { copyFileSync, existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { isBuiltin } from 'node:module'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
@@ -27,6 +18,7 @@ import { build as esbuild } from 'esbuild'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { bundlersOfRun } from '../support/bundlers.ts'
 import type { Bundler, EsbuildForm, Target } from '../support/bundlers.ts'
+import { removeTree } from '../support/files.ts'
 import { openSamples } from '../support/sample-builds.ts'
 import type { SampleBuilds } from '../support/sample-builds.ts'
 
@@ -126,7 +118,7 @@ describe('a bundle for Node', () => {
       const file = await build()
       // No node_modules in reach, and the working directory is not the bundle's folder.
       const folder = mkdtempSync(join(tmpdir(), 'billonce-alone-'))
-      onTestFinished(() => rmSync(folder, { recursive: true, force: true, maxRetries: 5 }))
+      onTestFinished(() => removeTree(folder))
       const app = join(folder, 'app')
       const work = join(folder, 'work')
       mkdirSync(app)

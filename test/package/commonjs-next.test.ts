@@ -1,12 +1,13 @@
 /** A standalone Next.js server, which has only the files that Next.js traced, with a route that requires billonce. */
 // @module-tag long
 import { execFileSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readdirSync, renameSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { startApp } from '../docs/served-app.ts'
 import { CHARGE_MODULE, CHARGED_ONCE, NO_REQUIRE_ESM } from '../support/commonjs.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { findFreePort } from '../support/free-port.ts'
 import { installApp } from '../support/install-app.ts'
 import { BUILD_ENV, NEXT } from '../support/nextjs.ts'
@@ -19,15 +20,15 @@ let folder: string
 beforeAll(() => {
   // The example is only needed for its locked Next.js.
   folder = installApp('nextjs', 'examples')
-  for (const name of readdirSync(folder)) if (name !== 'node_modules') rmSync(join(folder, name), { recursive: true })
+  for (const name of readdirSync(folder)) if (name !== 'node_modules') removeTree(join(folder, name))
 
   mkdirSync(join(folder, 'app/charge'), { recursive: true })
   writeFileSync(join(folder, 'app/charge/route.js'), ROUTE)
   writeFileSync(join(folder, 'package.json'), '{}')
-  cpSync(CHARGE_MODULE, join(folder, 'charge.js'))
+  copyTree(CHARGE_MODULE, join(folder, 'charge.js'))
 }, 600_000)
 afterAll(() => {
-  if (folder) rmSync(folder, { recursive: true, force: true })
+  if (folder) removeTree(folder)
 })
 
 test.each([
@@ -42,7 +43,7 @@ test.each([
 
   // Out of reach of the project's node_modules, which would hide a missing file.
   const cwd = mkdtempSync(join(tmpdir(), 'billonce-standalone-'))
-  onTestFinished(() => rmSync(cwd, { recursive: true, force: true }))
+  onTestFinished(() => removeTree(cwd))
   renameSync(join(folder, '.next/standalone'), cwd)
 
   for (const flags of [[NO_REQUIRE_ESM], []]) {

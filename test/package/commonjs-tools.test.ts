@@ -1,19 +1,20 @@
 /** A CommonJS project with the packed package, in Jest and in the file tracer that Vercel deploys with. */
 // @module-tag full
 import { spawnSync } from 'node:child_process'
-import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { blocksOf, textOf } from '../docs/markdown.ts'
 import { CHARGED_ONCE, evaluate, NO_REQUIRE_ESM } from '../support/commonjs.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { installApp } from '../support/install-app.ts'
 
 let folder: string
 
 beforeAll(() => void (folder = installApp('commonjs')), 600_000)
 afterAll(() => {
-  if (folder) rmSync(folder, { recursive: true, force: true })
+  if (folder) removeTree(folder)
 })
 
 test.each([
@@ -37,8 +38,8 @@ test.each([
 test.each(['@vercel/nft', 'nft-0.27'])('the files that %s traces run with and without the flag', (name) => {
   const trace = `return [...(await require('${name}').nodeFileTrace(['charge.js'])).fileList]`
   const deployed = mkdtempSync(join(tmpdir(), 'billonce-traced-'))
-  onTestFinished(() => rmSync(deployed, { recursive: true, force: true }))
-  for (const file of evaluate(folder, [], trace) as string[]) cpSync(join(folder, file), join(deployed, file))
+  onTestFinished(() => removeTree(deployed))
+  for (const file of evaluate(folder, [], trace) as string[]) copyTree(join(folder, file), join(deployed, file))
 
   for (const flags of [[NO_REQUIRE_ESM], []]) {
     expect(evaluate(deployed, flags, "return require('./charge.js').charge()")).toEqual(CHARGED_ONCE)

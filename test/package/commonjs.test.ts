@@ -1,6 +1,6 @@
 /** The CommonJS build of the packed package, and which runtimes and bundlers get it. */
 import { execFileSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { build, type BuildOptions } from 'esbuild'
@@ -8,6 +8,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import manifest from '../../package.json' with { type: 'json' }
 import { repositoryRoot } from '../support/bundle.ts'
 import { CHARGE_MODULE, CHARGED_ONCE, evaluate, NO_REQUIRE_ESM } from '../support/commonjs.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
 import { isInstalled } from '../support/runtimes.ts'
 
@@ -16,15 +17,15 @@ let installed: string
 
 beforeAll(() => {
   installed = installPackage(folder)
-  cpSync(CHARGE_MODULE, join(folder, 'charge.js'))
+  copyTree(CHARGE_MODULE, join(folder, 'charge.js'))
   writeFileSync(join(folder, 'package.json'), '{ "type": "commonjs" }')
 
   for (const name of Object.keys(manifest.peerDependencies)) {
     mkdirSync(dirname(join(folder, 'node_modules', name)), { recursive: true })
-    symlinkSync(join(repositoryRoot, 'node_modules', name), join(folder, 'node_modules', name))
+    symlinkSync(join(repositoryRoot, 'node_modules', name), join(folder, 'node_modules', name), 'junction')
   }
 }, 120_000)
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 const runWithFlag = (body: string): unknown => evaluate(folder, [NO_REQUIRE_ESM], body)
 

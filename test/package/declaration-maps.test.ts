@@ -1,11 +1,12 @@
 /** In an installed copy, "go to definition" opens the source. Only TypeScript's server follows declaration maps. */
 import { spawn } from 'node:child_process'
-import { existsSync, globSync, mkdtempSync, readFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, globSync, mkdtempSync, readFileSync, realpathSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join, relative } from 'node:path'
 import { createInterface } from 'node:readline'
 import ts from 'typescript'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
 
 // The package `typescript` only re-exports the one that has the server.
@@ -28,7 +29,7 @@ beforeAll(() => {
   const compilerOptions = { module: 'node16', noLib: true, types: [] }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions }))
 }, 120_000)
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 test.each([
   ['an ES module', 'app.mts'],

@@ -1,10 +1,11 @@
 /** Runs a user's tests against the installed package in jsdom and happy-dom: browser globals, Node's journal, fake timers. */
 import { spawnSync } from 'node:child_process'
-import { copyFileSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { copyFileSync, mkdtempSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 120_000 })
@@ -14,14 +15,14 @@ const vitest = join(repositoryRoot, 'node_modules/vitest')
 
 beforeAll(() => {
   installPackage(folder)
-  symlinkSync(vitest, join(folder, 'node_modules/vitest'))
+  symlinkSync(vitest, join(folder, 'node_modules/vitest'), 'junction')
   writeFileSync(
     join(folder, 'vitest.config.mjs'),
     `export default { test: { setupFiles: ['billonce/testing/setup'] } }`,
   )
   copyFileSync(join(repositoryRoot, 'test/package/sample/dom.js'), join(folder, 'dom.test.js'))
 })
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 test.each(['jsdom', 'happy-dom'])('a user’s tests pass in %s', { tags: 'long' }, (environment) => {
   const args = [join(vitest, 'vitest.mjs'), 'run', '--environment', environment]

@@ -1,18 +1,19 @@
 /** The `exports` and `imports` maps of the packed package. */
 import { execFileSync, spawnSync } from 'node:child_process'
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { build } from 'esbuild'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-exports-'))
 let installed: string
 
 beforeAll(() => void (installed = installPackage(folder)), 120_000)
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 function listTargets(map: unknown): string[] {
   return typeof map === 'string' ? [map] : Object.values(map ?? {}).flatMap(listTargets)

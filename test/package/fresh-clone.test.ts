@@ -1,33 +1,33 @@
 // @module-tag full
 /** The usual commands in a clone that has only the packages of a plain `npm install`. */
 import { execFileSync, spawnSync } from 'node:child_process'
-import { cpSync, globSync, mkdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { globSync, mkdirSync, renameSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { build } from 'esbuild'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import manifest from '../../package.json' with { type: 'json' }
 import { temporaryFolder } from '../cli/cli.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { copyTree } from '../support/files.ts'
 
 const ROOT_PACKAGES = Object.keys({ ...manifest.dependencies, ...manifest.devDependencies })
 const COPIED = [
   'src',
   'scripts',
   'test/support',
-  'dev',
-  '.ci/env.sh',
   'package.json',
   'tools/package.json',
   'tsconfig.json',
   'vitest.config.ts',
 ]
 const PASSING_TEST = "import { test } from 'vitest'\nimport 'billonce'\nimport 'fast-check'\ntest('a', () => {})"
+const DEMO = "import 'billonce'\nconsole.log('demo' as string, process.argv[2])"
 
-/** A clone with one test. It is outside the repository, where it would find the tools. */
+/** A clone without bash, and with one test. It is outside the repository, where it would find the tools. */
 function setUp() {
   const folder = temporaryFolder()
   onTestFinished(() => folder.remove())
-  const cwd = folder.path
+  const cwd = folder.file('José Projects')
 
   const prepare = (path: string): string => {
     mkdirSync(dirname(join(cwd, path)), { recursive: true })
@@ -36,10 +36,12 @@ function setUp() {
   const write = (path: string, content: string): void => writeFileSync(prepare(path), content, { mode: 0o755 })
 
   const filter = (file: string): boolean => !file.endsWith('.test.ts')
-  for (const path of COPIED) cpSync(join(repositoryRoot, path), join(cwd, path), { recursive: true, filter })
+  for (const path of COPIED) copyTree(join(repositoryRoot, path), join(cwd, path), { filter })
   for (const name of [...ROOT_PACKAGES, '.bin/tsc', '.bin/vitest'])
     symlinkSync(join(repositoryRoot, 'node_modules', name), prepare(`node_modules/${name}`))
   write('test/plain.test.ts', PASSING_TEST)
+  write('examples/demo/demo.ts', DEMO)
+  write('node_modules/.bin/bash', '#!/bin/sh\nexit 127')
 
   const env = {
     PATH: `${join(cwd, 'node_modules/.bin')}:${process.env['PATH']}`,
@@ -88,10 +90,16 @@ describe('npm test', () => {
     expect(run('npm test')).toMatchObject({ status: 1, stdout: expect.stringMatching(/Tests +1 failed/) })
   })
 
-  test('asks for an install if vitest is missing', () => {
-    const { cwd, run } = setUp()
-    rmSync(join(cwd, 'node_modules'), { recursive: true })
-    expect(run('npm test')).toMatchObject({ status: 1, stderr: expect.stringContaining('npm install') })
+  test('installs the root’s packages first if vitest is missing', () => {
+    const { cwd, write, run } = setUp()
+    renameSync(join(cwd, 'node_modules/vitest'), join(cwd, 'not-installed'))
+    write('node_modules/.bin/npm', '#!/bin/sh\nmv not-installed node_modules/vitest')
+
+    expect(run(manifest.scripts.test)).toMatchObject({
+      status: 0,
+      stdout: expect.stringMatching(/Tests +1 passed/),
+      stderr: expect.stringContaining('npm ci --ignore-scripts --loglevel=error --include=dev\n'),
+    })
   })
 
   // A bundler follows the imports, independently of the script's patterns, and without running the tests again.
@@ -135,7 +143,21 @@ describe('npm test', () => {
   })
 })
 
-describe.runIf(process.platform === 'linux' && process.arch === 'x64')('npm test on Node 20', () => {
+test.each([
+  ['runs after installing the runtime packages', 0, 'demo --json\n'],
+  ['stops if the install fails', 3, ''],
+])('npm run demo %s', (_, status, stdout) => {
+  const { write, run } = setUp()
+  write('node_modules/.bin/npm', `#!/bin/sh\nexit ${status}`)
+
+  const stderr = expect.stringContaining('--omit=dev')
+  expect(run(`${manifest.scripts.demo} --json`)).toMatchObject({ status, stdout, stderr })
+})
+
+describe.runIf(process.platform === 'linux' && process.arch === 'x64').each([
+  [`${manifest.scripts.test} test/plain.test.ts`, /Tests +1 passed/],
+  [`${manifest.scripts.demo} --json`, /^demo --json\n$/],
+])('%s on Node 20', (command, output) => {
   function runOnOldNode(platform: string, lockedNode: string) {
     const { write, run } = setUp()
     write(
@@ -144,16 +166,17 @@ describe.runIf(process.platform === 'linux' && process.arch === 'x64')('npm test
       Object.defineProperty(process, 'platform', { value: '${platform}' })`,
     )
     write('node_modules/.bin/node', `#!/bin/sh\nexec '${process.execPath}' --require ./old.cjs "$@"`)
-    write('.ci/node/node_modules/.bin/node', `#!/bin/sh\nexec '${lockedNode}' "$@"`)
+    write('node_modules/.bin/npm', '#!/bin/sh\nif [ "$2" = --prefix ]; then mv download .ci; fi')
+    write('download/node/node_modules/.bin/node', `#!/bin/sh\nexec '${lockedNode}' "$@"`)
     write('test/other.test.ts', PASSING_TEST)
 
-    return run(`${manifest.scripts.test} test/plain.test.ts`)
+    return run(command)
   }
 
-  test('uses the locked Node, with the same arguments', () => {
+  test('installs the locked Node, and runs it with the same arguments', () => {
     expect(runOnOldNode('linux', process.execPath)).toMatchObject({
       status: 0,
-      stdout: expect.stringMatching(/Tests +1 passed/),
+      stdout: expect.stringMatching(output),
       stderr: expect.stringContaining('locked in .ci/node'),
     })
   })

@@ -1,13 +1,14 @@
 // @module-tag full
 /** The pages in the package are read in node_modules, where a file that was not packed does not exist. */
 import { execFileSync } from 'node:child_process'
-import { cpSync, globSync, writeFileSync } from 'node:fs'
+import { globSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import manifest from '../../package.json' with { type: 'json' }
 import { temporaryFolder } from '../cli/cli.ts'
 import { textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { copyTree } from '../support/files.ts'
 
 test('every relative link and image of a packed page leads to a packed file', () => {
   const packed = listPackedFiles()
@@ -29,7 +30,7 @@ function listPackedFiles(): string[] {
   onTestFinished(() => folder.remove())
 
   const paths = globSync([...manifest.files, 'README.md', 'LICENSE'], { cwd: repositoryRoot })
-  for (const path of paths) cpSync(join(repositoryRoot, path), folder.file(path), { recursive: true })
+  for (const path of paths) copyTree(join(repositoryRoot, path), folder.file(path))
   writeFileSync(folder.file('package.json'), JSON.stringify({ ...manifest, scripts: {} }))
 
   const report = execFileSync('npm', ['pack', '--dry-run', '--json'], { cwd: folder.path, encoding: 'utf8' })

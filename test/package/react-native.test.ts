@@ -3,7 +3,7 @@
  * runtime on npm, only its compiler.
  */
 import { execFileSync } from 'node:child_process'
-import { readFileSync, rmSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import type { SQLInputValue } from 'node:sqlite'
@@ -14,6 +14,7 @@ import type { Plugin } from 'esbuild'
 import { expect, onTestFinished, test } from 'vitest'
 import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { removeTree } from '../support/files.ts'
 import { installApp } from '../support/install-app.ts'
 
 /** Built-ins that V8 has and that some version of Hermes lacks. Web APIs are absent from a new context anyway. */
@@ -211,7 +212,7 @@ test(
   { tags: ['long'], timeout: 900_000 },
   async () => {
     const folder = installApp('react-native')
-    onTestFinished(() => rmSync(folder, { recursive: true, force: true }), 120_000)
+    onTestFinished(() => removeTree(folder), 120_000)
     const metro = ['build', 'index.js', '--platform', 'android', '--minify', 'false', '--out', 'bundle.js']
     execFileSync(join(folder, 'node_modules/.bin/metro'), metro, { cwd: folder })
     const compiler = `node_modules/hermes-compiler/hermesc/${process.platform === 'darwin' ? 'osx' : 'linux64'}-bin/hermesc`

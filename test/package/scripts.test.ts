@@ -1,22 +1,13 @@
 /** The npm scripts and `./dev test` on a machine that has only run `npm ci`: no tools workspace, no databases and no browsers. */
 import { spawnSync } from 'node:child_process'
-import {
-  cpSync,
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import manifest from '../../package.json' with { type: 'json' }
 import { temporaryFolder } from '../cli/cli.ts'
 import { allEngines } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
 function createFolder(): string {
@@ -36,7 +27,7 @@ describe('the first use of a script', () => {
       expect(result.status, result.stderr).toBe(0)
       return result
     }
-    for (const path of ['.npmrc', 'scripts/install.mjs']) cpSync(join(repositoryRoot, path), join(cwd, path))
+    for (const path of ['.npmrc', 'scripts/install.mjs']) copyTree(join(repositoryRoot, path), join(cwd, path))
     for (const name of ['tools', 'dependency']) mkdirSync(join(cwd, name))
     // If the root has no dependency, `npm ci` installs the workspaces in spite of .npmrc.
     const dependencies = { dependency: 'file:dependency' }
@@ -64,7 +55,7 @@ describe('the first use of a script', () => {
     const { cwd } = setUp()
     const env = { PATH: process.env['PATH'], HOME: cwd, npm_config_offline: 'true' }
     const install = (): { status: number | null; stderr: string } => {
-      rmSync(join(cwd, 'node_modules'), { recursive: true })
+      removeTree(join(cwd, 'node_modules'))
       return spawnSync(process.execPath, ['scripts/install.mjs', 'runtime'], { cwd, env, encoding: 'utf8' })
     }
     expect(install()).toMatchObject({ status: 0, stderr: expect.not.stringContaining('EBADENGINE') })
@@ -75,16 +66,16 @@ describe('the first use of a script', () => {
   test('installs only the difference after the lockfile has changed', () => {
     const { cwd, npm } = setUp()
     npm('run', 'lint')
-    rmSync(join(cwd, 'node_modules/dependency'))
+    removeTree(join(cwd, 'node_modules/dependency'))
     writeFileSync(join(cwd, 'node_modules/.package-lock.json'), '{"packages":{}}')
     writeFileSync(join(cwd, 'node_modules/.kept'), '')
     npm('run', 'lint')
     expect(readdirSync(join(cwd, 'node_modules'))).toEqual(expect.arrayContaining(['.kept', 'dependency']))
   })
 
-  test('every script installs the tools, except `test` and those that only build', () => {
+  test('every script installs the tools, except `demo`, `test` and those that only build', () => {
     const others = Object.entries(manifest.scripts).filter(([, run]) => !run.startsWith('node scripts/install.mjs && '))
-    expect(others.map(([name]) => name)).toEqual(['build', 'prepare', 'test', 'size'])
+    expect(others.map(([name]) => name)).toEqual(['build', 'prepare', 'demo', 'test', 'size'])
   })
 })
 
@@ -151,14 +142,13 @@ describe.runIf(process.platform === 'linux')('./dev test without databases and b
     // Inside the repository, so that it finds the packages.
     mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
     const cwd = mkdtempSync(join(repositoryRoot, '.cache/checkout-'))
-    onTestFinished(() => rmSync(cwd, { recursive: true }))
+    onTestFinished(() => removeTree(cwd))
     const write = (path: string, content: string): void => {
       mkdirSync(dirname(join(cwd, path)), { recursive: true })
       writeFileSync(join(cwd, path), content, { mode: 0o755 })
     }
     for (const path of ['dev', 'package.json', 'vitest.config.ts', 'scripts/summary.mjs', 'test/support'])
-      cpSync(join(repositoryRoot, path), join(cwd, path), {
-        recursive: true,
+      copyTree(join(repositoryRoot, path), join(cwd, path), {
         filter: (file) => !file.endsWith('.test.ts'),
       })
     for (const [path, code] of Object.entries(TESTS)) write(path, `import { expect, test } from 'vitest'\n${code}`)
@@ -295,5 +285,7 @@ test('package.json denies the install script of every locked package that has on
     .filter((path) => packages[path]?.hasInstallScript)
     .map((path) => path.replace(/.*node_modules\//, ''))
   expect(names).toContain('esbuild')
+  // Our lockfile does not mark its script, but one that is rewritten on a Mac does.
+  names.push('fsevents')
   expect(read('package.json')).toMatchObject({ allowScripts: Object.fromEntries(names.map((name) => [name, false])) })
 })

@@ -2,13 +2,14 @@
  * Type-checks the installed package: every subpath has types, also in projects with old settings, and editors show the
  * doc comments.
  */
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import ts from 'typescript'
 import { afterAll, beforeAll, expect, test, vi } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { mistakesIn } from '../support/compile.ts'
+import { removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 120_000 })
@@ -26,7 +27,7 @@ beforeAll(() => {
     symlinkSync(join(repositoryRoot, 'node_modules', name), join(folder, 'node_modules', name))
   }
 })
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 const PAY = `
 import { createBillingClient } from 'billonce'

@@ -2,7 +2,7 @@
  * Data written by earlier versions still gives the same outcomes, requests and responses. A
  * later version may add fields, but must not change or drop any.
  */
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { DatabaseSync } from 'node:sqlite'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -12,6 +12,7 @@ import { inboxSql } from 'billonce/inbox'
 import { postgresJournalSql } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { newDatabase } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { reportOfOrders } from './backend.ts'
@@ -24,7 +25,7 @@ const expected = read('expected.json') as Record<string, object>
 /** A copy of the SQLite file, for one test. */
 function copySqlite(): string {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-released-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
+  onTestFinished(() => removeTree(folder))
   const path = join(folder, 'journal.sqlite')
   writeFileSync(path, gunzipSync(readFileSync(pathOf('sqlite.db.gz'))), { mode: 0o600 })
   return path

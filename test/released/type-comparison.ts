@@ -5,9 +5,10 @@
  * every other export stands for today's. That also blames a change on one export, not on all that mention it.
  */
 import { execFileSync } from 'node:child_process'
-import { mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, readFileSync, readdirSync, writeFileSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import ts from 'typescript'
+import { removeTree } from '../support/files.ts'
 
 /** How a program uses an export. */
 export type Use = 'argument' | 'result' | 'typeof' | 'import'
@@ -51,7 +52,7 @@ export function writeComparisons(archive: string, folder: string, growth: Growth
     exports: Record<string, ExportTarget>
   }
   // Without its package.json, the release resolves `billonce` to the package around it.
-  rmSync(join(folder, 'package.json'))
+  removeTree(join(folder, 'package.json'))
   const paths = readdirSync(folder, { recursive: true, encoding: 'utf8' })
     .filter((path) => path.endsWith('.d.ts'))
     .map((path) => join(folder, path))
@@ -100,7 +101,7 @@ export function writeComparisons(archive: string, folder: string, growth: Growth
         }
       }
     }
-    rmSync(file.fileName)
+    removeTree(file.fileName)
     writeFileSync(path, lines.join('\n'))
   }
   return comparisons

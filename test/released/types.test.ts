@@ -1,9 +1,10 @@
 /** Programs that compiled against a release still compile: each export is compared as argument, result and `typeof`. */
-import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
 import { runCompiler } from '../support/compile.ts'
+import { copyTree, removeTree } from '../support/files.ts'
 import { ALL_RELEASES } from '../support/releases.ts'
 import { type Comparison, type Growth, writeComparisons } from './type-comparison.ts'
 
@@ -72,7 +73,7 @@ let comparisons: Map<string, Comparison>
 let errors: string[]
 
 beforeAll(() => {
-  cpSync(join(repositoryRoot, 'package.json'), join(folder, 'package.json'))
+  copyTree(join(repositoryRoot, 'package.json'), join(folder, 'package.json'))
   const emit = [
     '-p',
     'tsconfig.build.json',
@@ -101,7 +102,7 @@ beforeAll(() => {
   // TS2842 is about the names in a declared function's destructured parameters, which mean nothing to a caller.
   errors = reported.filter((error) => !error.includes('error TS2842'))
 })
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 test.each(ALL_RELEASES)('every export of %s works as argument, as result and as typeof', (release) => {
   const others = ALL_RELEASES.filter((one) => one !== release)

@@ -1,8 +1,9 @@
 /** A small separate file system, for disk-full tests. */
 import { execFileSync } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { removeTree } from './files.ts'
 
 /** Whether a small disk can be mounted here: as root on Linux, if the sandbox allows it. */
 export function canMountDisk(): boolean {
@@ -15,6 +16,6 @@ export function canMountDisk(): boolean {
   } catch {
     return false
   } finally {
-    rmSync(place, { recursive: true })
+    removeTree(place)
   }
 }

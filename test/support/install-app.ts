@@ -3,10 +3,11 @@
  * so tag those tests `long`, or `full` if CI has to run them.
  */
 import { execFileSync } from 'node:child_process'
-import { cpSync, mkdtempSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
+import { copyTree } from './files.ts'
 import { installPackage } from './installed-package.ts'
 
 /**
@@ -19,7 +20,7 @@ export function installApp(name: string, parent: 'examples' | 'test/apps' = 'tes
   const folder = mkdtempSync(join(tmpdir(), `billonce-${name}-`))
   // `./dev nextjs` runs its example in place, and leaves these folders there.
   const filter = (path: string): boolean => !['.next', 'node_modules'].includes(basename(path))
-  cpSync(join(repositoryRoot, parent, name), folder, { recursive: true, filter })
+  copyTree(join(repositoryRoot, parent, name), folder, { filter })
   execFileSync('npm', ['ci', '--ignore-scripts', '--prefer-offline', '--no-audit', '--no-fund'], { cwd: folder })
   installPackage(folder)
   return folder

@@ -2,20 +2,19 @@
 import { spawnSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import {
-  cpSync,
   existsSync,
   mkdirSync,
   mkdtempSync,
   readdirSync,
   readFileSync,
   renameSync,
-  rmSync,
   statSync,
   symlinkSync,
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
+import { copyTree, removeTree } from './files.ts'
 
 /** The runtime dependencies. Nothing else from the repository's `node_modules` is installed. */
 const dependencies = ['ky', 'p-retry', 'is-network-error', 'idb-keyval', 'uuid']
@@ -40,10 +39,11 @@ const INPUTS = [
 export function installPackage(folder: string): string {
   const installed = join(folder, 'node_modules/billonce')
   mkdirSync(installed, { recursive: true })
-  step('tar', ['-xzf', pack(), '-C', installed, '--strip-components=1'], folder)
+  // No paths as arguments: the tar of Git for Windows takes `C:` for a host name.
+  step('tar -xzf - --strip-components=1', installed, readFileSync(pack()))
   for (const name of dependencies) {
     const from = join(repositoryRoot, 'node_modules', name)
-    if (existsSync(from)) cpSync(from, join(folder, 'node_modules', name), { recursive: true })
+    if (existsSync(from)) copyTree(from, join(folder, 'node_modules', name))
   }
   return installed
 }
@@ -62,18 +62,19 @@ export function pack(): string {
   if (existsSync(tarball)) return tarball
   mkdirSync(cache, { recursive: true })
   for (const stale of readdirSync(cache).map((name) => join(cache, name))) {
-    if (!stale.startsWith(tarball)) rmSync(stale, { force: true })
+    if (!stale.startsWith(tarball)) removeTree(stale)
   }
 
   // Build in a separate folder, because another test file or `./dev check` may build at the same time.
-  const source = mkdtempSync(join(tmpdir(), 'billonce-pack-'))
+  // Its name has a space and an accent, so every test of the package fails if the build cannot handle them.
+  const source = mkdtempSync(join(tmpdir(), 'billonce-pack José '))
   try {
-    for (const name of INPUTS) cpSync(join(repositoryRoot, name), join(source, name), { recursive: true })
-    symlinkSync(join(repositoryRoot, 'node_modules'), join(source, 'node_modules'))
-    step('npm', ['pack', '--silent'], source)
+    for (const name of INPUTS) copyTree(join(repositoryRoot, name), join(source, name))
+    symlinkSync(join(repositoryRoot, 'node_modules'), join(source, 'node_modules'), 'junction')
+    step('npm pack --silent', source)
     // Another worker must never see half a file.
     const partial = `${tarball}.${process.pid}`
-    cpSync(
+    copyTree(
       join(
         source,
         readdirSync(source).find((name) => name.endsWith('.tgz'))!,
@@ -83,11 +84,12 @@ export function pack(): string {
     renameSync(partial, tarball)
     return tarball
   } finally {
-    rmSync(source, { recursive: true })
+    removeTree(source)
   }
 }
 
-function step(command: string, args: readonly string[], cwd: string): void {
-  const { status, stdout, stderr } = spawnSync(command, args, { cwd, encoding: 'utf8' })
-  if (status !== 0) throw new Error(`${command} ${args.join(' ')}\n${stdout}${stderr}`)
+/** Uses a shell, because on Windows npm is a batch file. */
+function step(command: string, cwd: string, input: Buffer | string = ''): void {
+  const { status, stdout, stderr } = spawnSync(command, { cwd, input, shell: true, encoding: 'utf8' })
+  if (status !== 0) throw new Error(`${command}\n${stdout}${stderr}`)
 }

@@ -1,8 +1,9 @@
 /** Loads sources as one bundle, which loads and runs faster than the modules that vitest transforms one by one. */
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { build } from 'esbuild'
+import { removeTree } from './files.ts'
 
 /** Returns the exports of all these files. Each call gives a new copy of them, and of the sources that they import. */
 export async function loadBundled<Exports>(...paths: string[]): Promise<Exports> {
@@ -38,6 +39,6 @@ export async function loadPackage<Exports>(write: (folder: string) => void, modu
     // vitest would intercept `import()`.
     return createRequire(import.meta.url)(outfile) as Exports
   } finally {
-    rmSync(folder, { recursive: true })
+    removeTree(folder)
   }
 }

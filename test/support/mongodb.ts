@@ -5,10 +5,11 @@
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, mkdtempSync, readFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fastTmpdir } from './fast-tmpdir.ts'
+import { removeTree } from './files.ts'
 import { findFreePort } from './free-port.ts'
 import { KEEPER } from './postgres.ts'
 
@@ -67,7 +68,7 @@ export async function startMongod(args: readonly string[] = []): Promise<MongoSe
   const isRunning = (): boolean => server?.exitCode === null && server.signalCode === null
   const readLog = (): string => (existsSync(log) ? readFileSync(log, 'utf8') : '')
   const start = async (): Promise<void> => {
-    rmSync(log, { force: true })
+    removeTree(log)
     server = spawn('sh', ['-c', KEEPER, 'keeper', 'KILL', ...command], { stdio: ['pipe', 'ignore', 'ignore'] })
     while (!readLog().includes('Waiting for connections')) {
       if (!isRunning()) throw new Error(`mongod did not start:\n${readLog().slice(-2000)}`)
@@ -88,7 +89,7 @@ export async function startMongod(args: readonly string[] = []): Promise<MongoSe
     crash,
     async stop() {
       await crash()
-      rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
+      removeTree(folder)
     },
   }
 }

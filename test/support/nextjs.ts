@@ -4,7 +4,7 @@
  */
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, readFileSync, rmSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import type { Interface } from 'node:readline'
@@ -14,6 +14,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe, StripeOptions } from 'billonce/testing/stripe'
 import pg from 'pg'
 import { repositoryRoot } from './bundle.ts'
+import { removeTree } from './files.ts'
 import { installPackage } from './installed-package.ts'
 import { newDatabase } from './postgres.ts'
 
@@ -75,7 +76,7 @@ function install(): void {
     if (spawnSync('npm', args, { cwd: EXAMPLE, stdio: ['ignore', 2, 2] }).status !== 0) process.exit(1)
   }
   console.error('nextjs: building billonce')
-  for (const name of ['.next', 'node_modules/billonce']) rmSync(join(EXAMPLE, name), { recursive: true, force: true })
+  for (const name of ['.next', 'node_modules/billonce']) removeTree(join(EXAMPLE, name))
   installPackage(EXAMPLE)
 }
 

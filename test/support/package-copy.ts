@@ -1,7 +1,8 @@
 /** Loads another copy of the package, with its own classes and module state, as a second bundle or installation has. */
-import { cpSync, readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
+import { copyTree } from './files.ts'
 import { loadPackage } from './load-bundled.ts'
 import { loadRelease } from './releases.ts'
 
@@ -21,7 +22,7 @@ export async function loadCopy(
   if (version === 'old-release') return await loadRelease('0.2.0', ...MODULES)
   return await loadPackage((folder) => {
     for (const name of ['src', 'package.json']) {
-      cpSync(join(repositoryRoot, name), join(folder, name), { recursive: true })
+      copyTree(join(repositoryRoot, name), join(folder, name))
     }
     if (version === 'same') return
     const file = join(folder, 'src/core/client/internals.ts')

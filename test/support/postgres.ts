@@ -6,16 +6,7 @@
 import { spawn, spawnSync } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import {
-  chmodSync,
-  chownSync,
-  existsSync,
-  mkdtempSync,
-  readdirSync,
-  readFileSync,
-  rmSync,
-  writeFileSync,
-} from 'node:fs'
+import { chmodSync, chownSync, existsSync, mkdtempSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { connect, createServer } from 'node:net'
 import type { AddressInfo, Socket } from 'node:net'
@@ -23,6 +14,7 @@ import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Client } from 'pg'
+import { removeTree } from './files.ts'
 import { findFreePort } from './free-port.ts'
 
 /** The URL of an external server, if any. */
@@ -144,7 +136,7 @@ export async function startPostgres(
     crash,
     async stop() {
       await crash()
-      rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
+      removeTree(folder)
     },
   }
 }
@@ -214,7 +206,7 @@ server_check_delay = 0
       const ended = once(bouncer, 'exit')
       bouncer.stdin?.end()
       await ended
-      rmSync(folder, { recursive: true, force: true })
+      removeTree(folder)
     },
   }
 }

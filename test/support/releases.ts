@@ -36,7 +36,7 @@ export function hasReleases(): boolean {
 /** Writes these files and folders of a release into `folder`. */
 export function extractRelease(release: Release, folder: string, paths: string[]): void {
   const input = execFileSync('git', ['archive', RELEASES[release], ...paths], { cwd, maxBuffer: 2 ** 26 })
-  execFileSync('tar', ['-x', '-C', folder], { input })
+  execFileSync('tar', ['-xf', '-'], { cwd: folder, input })
 }
 
 /**

@@ -2,12 +2,13 @@
  * Builds the sample applications (test/package/sample) from the installed package, in a separate folder. Each one is
  * built on first use.
  */
-import { cpSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
 import { bundle, byEsbuild } from './bundlers.ts'
 import type { Built, Bundler, EsbuildForm, Target } from './bundlers.ts'
+import { copyTree, removeTree } from './files.ts'
 import { installPackage } from './installed-package.ts'
 
 export interface SampleBuilds {
@@ -31,7 +32,7 @@ const ENTRIES: Readonly<Record<Target, string>> = {
 export function openSamples(): SampleBuilds {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-samples-'))
   installPackage(folder)
-  cpSync(join(repositoryRoot, 'test/package/sample'), join(folder, 'sample'), { recursive: true })
+  copyTree(join(repositoryRoot, 'test/package/sample'), join(folder, 'sample'))
   const builds = new Map<string, Promise<Built>>()
   let servers = 0
   return {
@@ -57,6 +58,6 @@ export function openSamples(): SampleBuilds {
       await byEsbuild({ target: 'node', entry: join(folder, 'sample/server.js'), outDir }, form)
       return join(outDir, form.format === 'cjs' ? 'app.cjs' : 'app.mjs')
     },
-    remove: () => rmSync(folder, { recursive: true, force: true, maxRetries: 5 }),
+    remove: () => removeTree(folder),
   }
 }

@@ -1,10 +1,11 @@
 /** Runs a Worker in real workerd, with a D1 database and a Durable Object. Nothing leaves the machine. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { build } from 'esbuild'
 import { convertV4MiniflareOptions, Miniflare } from 'miniflare'
 import { repositoryRoot } from './bundle.ts'
+import { removeTree } from './files.ts'
 
 export interface WorkerOptions {
   /** Receives every `fetch` of the Worker. */
@@ -80,7 +81,7 @@ export async function startWorker(script: string, { outbound, vars, durableObjec
     },
     async dispose() {
       await miniflare.dispose()
-      rmSync(folder, { recursive: true, force: true })
+      removeTree(folder)
     },
   }
 }

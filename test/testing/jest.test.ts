@@ -1,9 +1,10 @@
 /** Runs Jest with the configuration of docs/testing.md, on this Node and on the oldest that billonce supports. */
 import { spawnSync } from 'node:child_process'
-import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { blocksOf, textOf } from '../docs/markdown.ts'
+import { removeTree } from '../support/files.ts'
 import { installApp } from '../support/install-app.ts'
 
 function findBlock(text: string, language = 'js'): string {
@@ -32,7 +33,7 @@ describe('Jest', { tags: ['long'], timeout: 300_000 }, () => {
     writeFileSync(join(folder, 'modules.spec.mjs'), withImports)
   }, 600_000)
   afterAll(() => {
-    if (folder) rmSync(folder, { recursive: true, force: true })
+    if (folder) removeTree(folder)
   }, 60_000)
 
   test.for(
@@ -55,7 +56,7 @@ describe('Jest', { tags: ['long'], timeout: 300_000 }, () => {
 
 test('Jest 27 runs with the settings for Create React App', { tags: 'long' }, () => {
   const cwd = installApp('jest-27')
-  onTestFinished(() => rmSync(cwd, { recursive: true, force: true }))
+  onTestFinished(() => removeTree(cwd))
   writeFileSync(join(cwd, 'package.json'), findBlock('moduleNameMapper', 'json'))
   writeFileSync(join(cwd, 'jest-environment.js'), findBlock('// jest-environment.js'))
 

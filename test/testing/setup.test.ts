@@ -2,18 +2,19 @@
  * Runs sample user test suites in real test runners. Two files charge the same order, and a second run must pass too.
  */
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
+import { mkdtempSync, readdirSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
+import { removeTree } from '../support/files.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
 let folder = ''
 beforeEach(() => {
   folder = mkdtempSync(join(tmpdir(), 'billonce-'))
 })
-afterEach(() => rmSync(folder, { recursive: true }))
+afterEach(() => removeTree(folder))
 
 const programs = join(repositoryRoot, 'test/testing/programs')
 const files = ['first', 'second'].map((name) => join(programs, `${name}.node.ts`))

@@ -1,6 +1,6 @@
 /** Thousands of usage events, a SQLite journal, and a real HTTP server that accepts connections but never responds. */
 // @module-tag full
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -11,6 +11,7 @@ import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { expect, test } from 'vitest'
+import { removeTree } from '../support/files.ts'
 import { shareOf } from '../support/length.ts'
 
 const OPERATIONS = shareOf(20_000)
@@ -90,6 +91,6 @@ test('bounds sockets and memory while the server hangs, and delivers all events 
     await journal.close()
     server.closeAllConnections()
     server.close()
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   }
 }, 600_000)

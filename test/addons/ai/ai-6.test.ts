@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process'
-import { rmSync } from 'node:fs'
 import { expect, onTestFinished, test } from 'vitest'
 import { runCompiler } from '../../support/compile.ts'
+import { removeTree } from '../../support/files.ts'
 import { installApp } from '../../support/install-app.ts'
 import { newDatabase } from '../../support/postgres.ts'
 
@@ -9,7 +9,7 @@ test('the packed middleware compiles and bills with ai 6', { tags: 'long', timeo
   const database = await newDatabase()
   onTestFinished(() => database.stop())
   const cwd = installApp('ai-6')
-  onTestFinished(() => rmSync(cwd, { recursive: true, force: true }))
+  onTestFinished(() => removeTree(cwd))
   expect(runCompiler(cwd, ['--strict', '--skipLibCheck', '--module', 'nodenext', '--types', 'node', 'app.ts'])).toEqual(
     [],
   )

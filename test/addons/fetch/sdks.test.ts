@@ -1,7 +1,7 @@
 /** Runs the same cases against every official SDK, over real sockets and with an SQLite journal. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
@@ -9,6 +9,7 @@ import { inspect } from 'node:util'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { startServer } from 'billonce/testing/server'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { facts, FakeProvider, TOO_MUCH } from './fake-provider.ts'
 import { sdks, type Sdk, type SdkName } from './sdks.ts'
@@ -28,7 +29,7 @@ async function setUp(name: SdkName, maxAttempts = 10) {
     vi.restoreAllMocks()
     await sdk.billing.close()
     await Promise.all([journal.close(), server.close()])
-    rmSync(folder, { recursive: true, force: true })
+    removeTree(folder)
   })
   const start = () =>
     spawn(

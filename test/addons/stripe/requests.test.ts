@@ -2,11 +2,12 @@
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { stripePayments } from 'billonce/stripe'
 import { status } from 'billonce/testing'
-import { mkdtempSync, readFileSync, readdirSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync, readdirSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, test, vi } from 'vitest'
 import { cloneAndKeep } from '../../support/clone.ts'
+import { removeTree } from '../../support/files.ts'
 import { coffee, setUp } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 
@@ -317,7 +318,7 @@ test('charges once across a restart on SQLite, and stores no secrets', async () 
   await again.close()
   for (const file of readdirSync(folder))
     expect(readFileSync(join(folder, file), 'latin1')).not.toMatch(/_secret_|sk_test|whsec/)
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 test('leaves no timer that keeps the process alive after a payment', async () => {

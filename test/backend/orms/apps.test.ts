@@ -1,10 +1,11 @@
 /** The ORM suite for Prisma, Kysely, and the adapters for Knex and TypeORM that docs/postgres.md shows. */
 import { execFileSync } from 'node:child_process'
-import { readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { blocksOf, textOf } from '../../docs/markdown.ts'
 import { mistakesIn } from '../../support/compile.ts'
+import { removeTree } from '../../support/files.ts'
 import { installApp } from '../../support/install-app.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -31,7 +32,7 @@ describe('with the installed package', { tags: ['long'] }, () => {
   }, 600_000)
   afterAll(async () => {
     await server?.stop()
-    if (folder) rmSync(folder, { recursive: true, force: true })
+    if (folder) removeTree(folder)
   }, 60_000)
 
   test("callbacks get the ORM's own transaction type", () => {

@@ -1,12 +1,13 @@
 /** The real migration tools of Drizzle and Prisma, against the set-up of docs/postgres.md. */
 import { execFileSync } from 'node:child_process'
-import { rmSync, writeFileSync } from 'node:fs'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInbox } from 'billonce/inbox'
 import { postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { blocksOf, textOf } from '../../docs/markdown.ts'
+import { removeTree } from '../../support/files.ts'
 import { installApp } from '../../support/install-app.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import { coffee, setUp } from '../../support/world.ts'
@@ -81,7 +82,7 @@ describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 },
   beforeAll(() => {
     folder = installApp(app)
   }, 600_000)
-  afterAll(() => rmSync(folder, { recursive: true, force: true }), 120_000)
+  afterAll(() => removeTree(folder), 120_000)
 
   /** Bills and receives a request, migrates the application's table, and repeats both. */
   async function billAroundMigration(schema: string) {
@@ -91,7 +92,7 @@ describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 },
       await pool.end()
       await server.stop()
     })
-    rmSync(join(folder, 'migrations'), { recursive: true, force: true })
+    removeTree(join(folder, 'migrations'))
     const migrate = (...columns: string[]): void => {
       for (const [name, text] of Object.entries(buildFiles(columns))) writeFileSync(join(folder, name), text)
       // Prisma downloads its binaries unless these variables name a file.

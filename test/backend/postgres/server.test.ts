@@ -2,7 +2,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { execFileSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, writeFileSync } from 'node:fs'
 import { statfs } from 'node:fs/promises'
 import { createServer } from 'node:net'
 import type { AddressInfo } from 'node:net'
@@ -27,6 +27,7 @@ import { migratePostgresJournal, postgresJournal, postgresJournalSql } from '../
 import type { PostgresJournalOptions, PostgresPool } from '../../../src/backend/postgres/journal.ts'
 import type { JournalStore, Page, Taking } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { removeTree } from '../../support/files.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { isOurServer, startPostgres, startProxy } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -707,7 +708,7 @@ test.runIf(isOurServer && canMountDisk())(
         if (refused === 5) break
       }
       expect(refused).toBe(5)
-      rmSync(ballast)
+      removeTree(ballast)
       for (let number = 0; number < 80; number += 1) await charge(number)
       await vi.waitFor(async () => expect(await store.countOpen()).toEqual([]), { timeout: 20_000 })
       expect(receiver.ledger.effects).toHaveLength(80)
@@ -716,7 +717,7 @@ test.runIf(isOurServer && canMountDisk())(
     } finally {
       await own.stop()
       execFileSync('umount', [disk])
-      rmSync(disk, { recursive: true })
+      removeTree(disk)
     }
   },
 )

@@ -1,5 +1,5 @@
 /** Clients on one journal share the throttle, so in an outage they send barely more requests than one client. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { memoryJournal } from 'billonce'
@@ -7,6 +7,7 @@ import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { pass, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
@@ -108,7 +109,7 @@ test(
       expect(two.requests).toBeLessThan(1.7 * one.requests)
       expect([one.effects, two.effects]).toEqual([40, 40])
     } finally {
-      rmSync(folder, { recursive: true, force: true })
+      removeTree(folder)
     }
   },
 )

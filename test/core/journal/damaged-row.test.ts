@@ -1,12 +1,13 @@
 /** A row that was edited by hand is never sent, makes calls fail with a typed error, and causes no busy loop. */
 import { recordEvidence, retryRejected } from 'billonce/admin'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { expect, onTestFinished, test } from 'vitest'
 import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
+import { removeTree } from '../../support/files.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { coffee, setUp } from '../../support/world.ts'
 
@@ -19,7 +20,7 @@ async function damaged(edit: string) {
   const inner = sqliteJournal({ path })
   onTestFinished(async () => {
     await inner.close()
-    rmSync(folder, { recursive: true })
+    removeTree(folder)
   })
   let calls = 0
   const journal = new Proxy(inner, {

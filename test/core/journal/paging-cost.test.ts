@@ -1,6 +1,6 @@
 /** The rows that SQLite visits for a page, in `sqlJournal` and in the SQLite file. They must not grow with the journal. */
 // @module-tag full
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -17,10 +17,11 @@ import { runRead } from '../../../src/core/journal/sqlite/reads.ts'
 import { ThreadClient } from '../../../src/core/journal/sqlite/thread-client.ts'
 import { isOpen } from '../../../src/core/model/entry.ts'
 import { getOutcomeId } from '../../../src/core/model/handler-duty.ts'
+import { removeTree } from '../../support/files.ts'
 import { FLAGGED_SAMPLES, insertSamples } from './flagged-samples.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-paging-'))
-afterAll(() => rmSync(folder, { recursive: true }))
+afterAll(() => removeTree(folder))
 
 const TENANTS = 200
 const OPEN = ['pending', 'sending', 'accepted', 'unknown'] as const

@@ -1,7 +1,7 @@
 /** `sqlJournal` while something else uses its database: real locks on a libSQL file, and expo-sqlite's shared connection. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -9,6 +9,7 @@ import { createClient } from '@libsql/client'
 import { expoDriver, libsqlDriver, sqlJournal } from 'billonce/stores/sql'
 import { sampleEntry } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 
 const HOLD_LOCK = `const database = new (require('node:sqlite').DatabaseSync)(process.argv[1])
   database.exec('PRAGMA busy_timeout = 5000;' + process.argv[2])
@@ -26,7 +27,7 @@ describe.each(['DELETE', 'WAL'])('a libSQL file in %s mode', (mode) => {
     onTestFinished(() => {
       client.close()
       other.close()
-      rmSync(folder, { recursive: true })
+      removeTree(folder)
     })
     const journal = sqlJournal(libsqlDriver(client))
     await journal.countOpen()

@@ -1,5 +1,5 @@
 /** Which databases get `PRAGMA synchronous = EXTRA`, and what happens if it fails. test/crash checks the flush itself. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -15,6 +15,7 @@ import {
 import type { SqlDriver, SqlValue } from 'billonce/stores/sql'
 import { sampleEntry } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { createFakeCapacitor, createFakeExpo } from './phone-sqlite.ts'
 
 const EXTRA = 3
@@ -22,7 +23,7 @@ const EXTRA = 3
 /** `onPragma` runs before each statement that sets `synchronous`, and can throw to reject it. */
 function setUp(kind: string, mode = 'delete') {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-synchronous-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
+  onTestFinished(() => removeTree(folder))
   const path = join(folder, 'app.db')
   const database = new DatabaseSync(path)
   database.exec(`PRAGMA journal_mode = ${mode}`)

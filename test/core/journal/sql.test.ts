@@ -1,5 +1,5 @@
 /** `sqlJournal` in Node: on libSQL, behind the phone adapters, and with a driver that fails. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { inspect } from 'node:util'
@@ -11,13 +11,14 @@ import { sampleEntry, storeSuite } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { afterAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
+import { removeTree } from '../../support/files.ts'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createFakeCapacitor, createFakeExpo } from './phone-sqlite.ts'
 import { createSqlPlace } from './sql-support.ts'
 import { testAtomicRemoval, testListingOrder } from './own-cases.ts'
 
 const folder = mkdtempSync(join(fastTmpdir(), 'billonce-sql-'))
-afterAll(() => rmSync(folder, { recursive: true, force: true }))
+afterAll(() => removeTree(folder))
 
 function createNodeDriver(database = new DatabaseSync(':memory:')): SqlDriver {
   return {

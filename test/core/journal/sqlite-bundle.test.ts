@@ -1,11 +1,12 @@
 /** The SQLite worker thread must start from a bundled server, whatever the bundler's options. */
 // @module-tag full
 import { execFileSync } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { build } from 'vite'
+import { removeTree } from '../../support/files.ts'
 import { threadAsText } from '../../support/thread-as-text.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
@@ -15,7 +16,7 @@ let folder = ''
 beforeEach(() => {
   folder = mkdtempSync(join(tmpdir(), 'billonce-'))
 })
-afterEach(() => rmSync(folder, { recursive: true }))
+afterEach(() => removeTree(folder))
 
 const forms = {
   plain: {},

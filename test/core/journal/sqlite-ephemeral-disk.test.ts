@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeEach, expect, test, vi } from 'vitest'
 import { defaultJournal } from '../../../src/core/journal/default-node.ts'
+import { removeTree } from '../../support/files.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 
 const [EXT4, TMPFS, OVERLAY] = [0xef_53, 0x01_02_19_94, 0x79_4c_76_30]
@@ -31,7 +32,7 @@ beforeEach(() => {
   return () => {
     vi.restoreAllMocks()
     vi.unstubAllEnvs()
-    fs.rmSync(folder, { recursive: true })
+    removeTree(folder)
   }
 })
 

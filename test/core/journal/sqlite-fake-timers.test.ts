@@ -1,6 +1,6 @@
 /** The SQLite journal must work in users' tests with fake timers. Only the client's waits follow the fake clock. */
 // @fresh-modules: reloads modules
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createBillingClient } from 'billonce'
@@ -8,6 +8,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, status } from 'billonce/testing'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { removeTree } from '../../support/files.ts'
 
 // Everything that Jest and vitest fake, except `queueMicrotask`, which Node's `Response` needs (tested separately
 // below), and `nextTick`, which vitest cannot fake in a child process.
@@ -30,7 +31,7 @@ beforeEach(() => {
 afterEach(() => {
   vi.useRealTimers()
   vi.resetModules()
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 const coffee = { amount: 450, currency: 'eur' } as const

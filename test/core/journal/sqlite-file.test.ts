@@ -12,7 +12,6 @@ import {
   readdirSync,
   readFileSync,
   renameSync,
-  rmSync,
   statSync,
   truncateSync,
   writeFileSync,
@@ -27,6 +26,7 @@ import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { sqliteJournal, type SqliteJournalOptions } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { removeTree } from '../../support/files.ts'
 import { startProgram } from './programs.ts'
 import { canMountDisk } from '../../support/disk.ts'
 import { casesOfRun } from '../../support/length.ts'
@@ -44,7 +44,7 @@ const journals: JournalStore[] = []
 afterEach(async () => {
   vi.unstubAllEnvs()
   await Promise.all(journals.splice(0).map((journal) => journal.close()))
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 function open(options: SqliteJournalOptions = {}): JournalStore {
@@ -181,7 +181,7 @@ describe('an unusable path', { tags: 'full' }, () => {
     writeFileSync(join(folder, 'file'), '')
     const journal = open({ path: join(folder, 'file', 'journal.sqlite') })
     await expect(journal.insert(sampleEntry(), [])).rejects.toEqual(unavailable('unavailable'))
-    rmSync(join(folder, 'file'))
+    removeTree(join(folder, 'file'))
     expect(await journal.insert(sampleEntry(), [])).toEqual({ inserted: true })
   })
 })
@@ -201,7 +201,7 @@ describe('a damaged, foreign or newer file', () => {
       'damaged',
       async () => {
         await crash()
-        rmSync(path)
+        removeTree(path)
       },
     ],
     'deleted, with a leftover rollback journal': ['damaged', () => writeFileSync(`${path}-journal`, 'x'.repeat(600))],

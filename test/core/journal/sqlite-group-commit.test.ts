@@ -1,11 +1,12 @@
 /** Runs the group commit on a real file without the worker thread, to control exactly when a write arrives. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { JournalFile } from '../../../src/core/journal/sqlite/file.ts'
 import { GroupCommit } from '../../../src/core/journal/sqlite/group-commit.ts'
 import type { WriteTask } from '../../../src/core/journal/sqlite/protocol.ts'
+import { removeTree } from '../../support/files.ts'
 
 /** The values of `PRAGMA synchronous`. Only with `FULL` does a commit wait for the disk. */
 const [NORMAL, FULL] = [1, 2]
@@ -48,7 +49,7 @@ test.each(['during', 'just before'])(
     onTestFinished(() => {
       writes.close()
       file.close()
-      rmSync(folder, { recursive: true })
+      removeTree(folder)
     })
     writes.add(insert(1, 'order-1'), Infinity)
     writes.commit()

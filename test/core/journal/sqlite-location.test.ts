@@ -1,6 +1,6 @@
 /** How `BILLONCE_JOURNAL` and the `path` option are parsed. */
 // @fresh-modules: each warning is emitted only once
-import { mkdirSync, mkdtempSync, readdirSync, realpathSync, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readdirSync, realpathSync } from 'node:fs'
 import { homedir, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -9,6 +9,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { readPlace } from '../../../src/core/journal/sqlite/location.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { removeTree } from '../../support/files.ts'
 
 let folder = ''
 let warnings: string[] = []
@@ -21,7 +22,7 @@ beforeEach(() => {
 afterEach(() => {
   vi.unstubAllEnvs()
   vi.restoreAllMocks()
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 /** Creates a journal where version 0.1.0 did: at the literal, unparsed value. */

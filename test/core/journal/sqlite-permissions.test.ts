@@ -2,13 +2,14 @@
  * File ownership and permissions: another user's charges are never sent with our credentials, but users can share a
  * journal on purpose.
  */
-import { chmodSync, chownSync, mkdirSync, mkdtempSync, renameSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { chmodSync, chownSync, mkdirSync, mkdtempSync, renameSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { sqliteJournal, type SqliteJournalOptions } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
+import { removeTree } from '../../support/files.ts'
 import { endPrograms, startProgram, type ProgramOptions } from './programs.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
@@ -30,7 +31,7 @@ afterEach(async () => {
   endPrograms()
   vi.restoreAllMocks()
   await Promise.all(journals.splice(0).map((journal) => journal.close()))
-  rmSync(join(folder, '..'), { recursive: true })
+  removeTree(join(folder, '..'))
 })
 
 function open(options: SqliteJournalOptions = { path }): JournalStore {
@@ -69,7 +70,7 @@ describe.skipIf(process.platform === 'win32')('world-writable paths', () => {
       await fill()
       chmodSync(folder, mode)
       await expectRefused(/data, and could have charges sent/)
-      rmSync(path)
+      removeTree(path)
     }
   })
 

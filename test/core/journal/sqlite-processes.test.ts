@@ -1,5 +1,5 @@
 /** Several processes share one SQLite journal, and some are killed. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -8,6 +8,7 @@ import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { removeTree } from '../../support/files.ts'
 import { isLong, shareOf } from '../../support/length.ts'
 import { endPrograms, startProgram } from './programs.ts'
 
@@ -22,7 +23,7 @@ beforeEach(() => {
 })
 afterEach(() => {
   endPrograms()
-  rmSync(folder, { recursive: true, force: true, maxRetries: 5 })
+  removeTree(folder)
 })
 
 const peaceful = { code: 0, signal: null, trouble: '' }

@@ -1,13 +1,14 @@
 // @module-tag full
 /** The SQLite journal at the OS level: file locks, WAL size, and file systems without hard links. */
 import { execFile, spawnSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs'
+import { mkdtempSync, readFileSync, statSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { beforeEach, expect, test, vi } from 'vitest'
 import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
+import { removeTree } from '../../support/files.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 
 vi.setConfig({ testTimeout: 120_000 })
@@ -17,7 +18,7 @@ let path = ''
 beforeEach(() => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
   path = join(folder, 'journal.sqlite')
-  return () => rmSync(folder, { recursive: true })
+  return () => removeTree(folder)
 })
 
 async function traced(...flags: string[]): Promise<string> {

@@ -1,13 +1,14 @@
 /** The journal's file in this thread, so that a test can act between two steps of opening it. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { JournalFile } from '../../../src/core/journal/sqlite/file.ts'
+import { removeTree } from '../../support/files.ts'
 
 test('opens a journal whose WAL another process is just replacing', () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
+  onTestFinished(() => removeTree(folder))
   const path = join(folder, 'journal.sqlite')
   const readBirth = (): number => {
     const file = new JournalFile({
@@ -29,7 +30,7 @@ test('opens a journal whose WAL another process is just replacing', () => {
   // The WAL has a size but no header yet. The other process is done with it when this one first waits.
   writeFileSync(`${path}-wal`, Buffer.alloc(4096), { mode: 0o600 })
   vi.spyOn(Atomics, 'wait').mockImplementationOnce(() => {
-    rmSync(`${path}-wal`)
+    removeTree(`${path}-wal`)
     return 'timed-out'
   })
   expect(readBirth()).toBe(bornAtMs)

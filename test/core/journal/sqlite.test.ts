@@ -1,7 +1,7 @@
 /** Runs the store suite on the SQLite journal, and tests its batching and lazy syncing. */
 import { execFile, spawnSync } from 'node:child_process'
 import { randomUUID } from 'node:crypto'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -11,6 +11,7 @@ import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry, storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
+import { removeTree } from '../../support/files.ts'
 import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { testAtomicRemoval, testListingOrder } from './own-cases.ts'
 
@@ -37,7 +38,7 @@ describe('sqliteJournal', () => {
         db.prepare('UPDATE entries SET entry = ? WHERE key = ? AND endpoint = ?').run(text, key, endpoint)
         db.close()
       },
-      dispose: () => rmSync(folder, { recursive: true }),
+      dispose: () => removeTree(folder),
     }
   }
   for (const { name, run } of storeSuite(createPlace)) test(`${name}`, run)
@@ -69,7 +70,7 @@ test('yields to the event loop while settling a large batch', async () => {
     expect(Math.max(...goneOn.values())).toBeLessThanOrEqual(64)
   } finally {
     await journal.close()
-    rmSync(folder, { recursive: true })
+    removeTree(folder)
   }
 })
 
@@ -91,7 +92,7 @@ describe("settle: 'lazy'", () => {
       expect(await later.get(entry.endpoint, entry.key)).toEqual(settled)
       await later.close()
     } finally {
-      rmSync(folder, { recursive: true })
+      removeTree(folder)
     }
   })
 
@@ -129,7 +130,7 @@ describe("settle: 'lazy'", () => {
       expect(counts.flushed).toBeGreaterThanOrEqual(20)
       expect(counts.lazy).toBeLessThan(Math.max(counts.flushed / 2, mostLazy))
     } finally {
-      rmSync(folder, { recursive: true })
+      removeTree(folder)
     }
   })
 })

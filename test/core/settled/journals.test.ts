@@ -1,5 +1,5 @@
 /** `onSettled` on the SQL journals, in real time: beside the previous release, without its index, and in a fleet. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -12,6 +12,7 @@ import * as sql from 'billonce/stores/sql'
 import * as sqlite from 'billonce/stores/sqlite'
 import pg from 'pg'
 import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
 import { BASE_URL, coffee, SCOPE } from '../../support/world.ts'
@@ -59,7 +60,7 @@ const PLACES: Record<string, () => Promise<Place>> = {
   },
   async SQLite() {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-settled-'))
-    onTestFinished(() => rmSync(folder, { recursive: true }))
+    onTestFinished(() => removeTree(folder))
     // A release's worker thread cannot be loaded from the history. It writes the same columns as ours.
     return { open: () => closeLater(sqlite.sqliteJournal({ path: join(folder, 'journal.sqlite') })) }
   },

@@ -1,6 +1,6 @@
 /** Many scopes on SQLite and PostgreSQL, in real time. */
 import { execFile } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -13,6 +13,7 @@ import { createTenants } from 'billonce/tenants'
 import { createFakeApi } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -38,7 +39,7 @@ beforeAll(async () => {
 afterAll(async () => {
   await pool?.end()
   await server?.stop()
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 })
 
 const runProgram = async (name: string, ...args: string[]) =>

@@ -1,11 +1,12 @@
 // @module-tag full
 /** Requests on Deno and Bun, if installed: what they send, and the outcome when the server is down. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { isInstalled, runIn } from '../../support/runtimes.ts'
 
 const PROGRAM = 'test/core/transport/programs/charge.ts'
@@ -34,7 +35,7 @@ for (const [name, whenDown] of [
 
   test.runIf(isInstalled(name))(`${name} charges while a test fakes setImmediate`, async ({ onTestFinished }) => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
-    onTestFinished(() => rmSync(folder, { recursive: true }))
+    onTestFinished(() => removeTree(folder))
     const receiver = createFakeApi()
     await using server = await startServer(receiver)
     const program = 'test/core/transport/programs/faked-immediate.ts'

@@ -1,11 +1,12 @@
 /** `onSettled` on IndexedDB in real browsers: two tabs, a tab that closes, and a service worker without the handler. */
 // @module-tag full
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempSync } from 'node:fs'
 import { join, relative } from 'node:path'
 import { createFakeApi } from 'billonce/testing'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { engines } from '../../support/browsers.ts'
 import { bundleForBrowser, repositoryRoot } from '../../support/bundle.ts'
+import { removeTree } from '../../support/files.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page } from '../../support/real-browser.ts'
 import { extractRelease, hasReleases } from '../../support/releases.ts'
@@ -75,7 +76,7 @@ async function bundleWorker(): Promise<string | undefined> {
   // Inside the repository, so that the release finds its dependencies.
   mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
   const folder = mkdtempSync(join(repositoryRoot, '.cache/release-'))
-  onTestFinished(() => rmSync(folder, { recursive: true }))
+  onTestFinished(() => removeTree(folder))
   extractRelease('0.7.0', folder, ['package.json', 'src', program])
   return await bundle(relative(repositoryRoot, join(folder, program)))
 }

@@ -4,13 +4,14 @@
 // @module-tag full
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { situations } from '../../../examples/demo/client/run.ts'
 import { judgeClient } from '../../../examples/demo/tables.ts'
+import { removeTree } from '../../support/files.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { blocksOf, textOf } from '../markdown.ts'
 
@@ -50,7 +51,7 @@ beforeEach(() => {
 
 afterEach(() => {
   demo?.kill('SIGKILL')
-  rmSync(folder, { recursive: true, force: true, maxRetries: 3 })
+  removeTree(folder)
 })
 
 test('counts the effects that the README and the comparison show, and cleans up', SLOW_AND_FULL, async () => {

@@ -5,13 +5,14 @@ import { startServer } from 'billonce/testing/server'
 import { spawn } from 'node:child_process'
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
 import { PgBoss } from 'pg-boss'
 import { afterAll, beforeAll, expect, test } from 'vitest'
+import { removeTree } from '../../support/files.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { startPostgres } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -31,7 +32,7 @@ afterAll(async () => {
   await boss.stop()
   await pool.end()
   await postgres.stop()
-  rmSync(folder, { recursive: true, force: true })
+  removeTree(folder)
 })
 
 /** Starts the example. It has a new journal, as on another machine, and counts 3 exports of Ada and 5 of Ben. */

@@ -6,7 +6,7 @@
  *   node --conditions=billonce-source test/released/programs/write-expected.ts
  */
 import { execFileSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import os from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
@@ -15,6 +15,7 @@ import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import pg from 'pg'
 import { bundleForBrowser } from '../../support/bundle.ts'
+import { removeTree } from '../../support/files.ts'
 import { startPostgres } from '../../support/postgres.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import { writeInbox, writeOrders, writeWork } from '../backend.ts'
@@ -30,7 +31,7 @@ async function writeSqlite(): Promise<void> {
   await writeOrders(journal)
   new DatabaseSync(path).exec('PRAGMA wal_checkpoint(TRUNCATE)')
   writeFileSync(pathOf('sqlite.db.gz'), gzipSync(readFileSync(path)))
-  rmSync(folder, { recursive: true })
+  removeTree(folder)
 }
 
 async function writePostgres(url: string): Promise<void> {

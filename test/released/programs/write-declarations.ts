@@ -1,7 +1,8 @@
 /** Stores the type declarations of the latest release in `data/declarations`. */
 import { execFileSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempSync } from 'node:fs'
 import { join } from 'node:path'
+import { removeTree } from '../../support/files.ts'
 import { extractRelease, PREVIOUS_RELEASE } from '../../support/releases.ts'
 
 const root = join(import.meta.dirname, '../../..')
@@ -15,4 +16,4 @@ const compiler = join(root, 'node_modules/@typescript/native/bin/tsc')
 const flags = ['-p', 'tsconfig.build.json', '--emitDeclarationOnly', '--removeComments', '--noCheck']
 execFileSync(process.execPath, [compiler, ...flags, '--declarationMap', 'false'], { cwd, stdio: 'inherit' })
 execFileSync('tar', ['-czf', target, 'package.json', 'dist'], { cwd })
-rmSync(cwd, { recursive: true })
+removeTree(cwd)

@@ -4,13 +4,14 @@
  *
  *   node --conditions=billonce-source test/released/programs/write-mongodb.ts
  */
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { gunzipSync, gzipSync } from 'node:zlib'
 import { mongoJournal } from 'billonce/stores/mongodb'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import mongoose from 'mongoose'
+import { removeTree } from '../../support/files.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
 import { pathOf } from '../data.ts'
 import { stopTime } from '../operations.ts'
@@ -22,7 +23,7 @@ const source = sqliteJournal({ path })
 const { entries } = await source.list({}, 1000)
 const pruned = { ...entries.find(({ kind }) => kind === 'usage')!, namedAtMs: await source.knowsSinceMs('usage') }
 await source.close()
-rmSync(folder, { recursive: true })
+removeTree(folder)
 
 const server = await startMongod()
 const connection = await mongoose.createConnection(newMongoUrl(server)).asPromise()

@@ -1,7 +1,7 @@
 /** `./dev simulate --compare <commit>`: shows whether a change to `src` has changed what is sent, or when. */
 import { execFileSync } from 'node:child_process'
-import { cpSync } from 'node:fs'
 import { join } from 'node:path'
+import { copyTree } from '../../support/files.ts'
 import { loadBundled, loadPackage } from '../../support/load-bundled.ts'
 import { generatePlan } from '../liveness/plan.ts'
 import { listScenarios } from './scenarios.ts'
@@ -60,8 +60,7 @@ async function loadCommit(commit: string): Promise<Tracer> {
 
   const write = (folder: string): void => {
     execFileSync('tar', ['-x', '-C', folder], { input })
-    for (const path of ['test/simulation', 'test/support/seeded.ts'])
-      cpSync(join(ROOT, path), join(folder, path), { recursive: true })
+    for (const path of ['test/simulation', 'test/support/seeded.ts']) copyTree(join(ROOT, path), join(folder, path))
   }
   return await loadPackage<Tracer>(write, [TRACER])
 }

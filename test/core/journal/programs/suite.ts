@@ -1,17 +1,18 @@
 /** Runs the store suite on SQLite without a test runner, for Deno and Bun, and prints the failed cases. */
-import { mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { storeSuite } from 'billonce/testing'
 import type { StorePlace } from 'billonce/testing'
+import { removeTree } from '../../../support/files.ts'
 
 const newPlace = (): StorePlace => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-suite-'))
   return {
     keeps: true,
     open: () => sqliteJournal({ path: join(folder, 'journal.sqlite') }),
-    dispose: () => rmSync(folder, { recursive: true, force: true }),
+    dispose: () => removeTree(folder),
   }
 }
 
