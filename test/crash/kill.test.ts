@@ -15,6 +15,7 @@ import { afterEach, beforeEach, expect, test } from 'vitest'
 import { removeTree } from '../support/files.ts'
 import { isFull } from '../support/length.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
+import { SELF_KILL_SIGNAL } from '../support/platform.ts'
 
 const program = await bundleProgram(join(import.meta.dirname, 'programs/worker.ts'))
 let folder = ''
@@ -90,7 +91,7 @@ test.each(momentsOfRun)('applies each operation once after the worker dies at %s
   })
   await using server = await startServer(receiver)
   const first = await work(server.url, 3, { dieAt })
-  expect(first).toEqual({ isDone: false, signal: 'SIGKILL' })
+  expect(first).toEqual({ isDone: false, signal: SELF_KILL_SIGNAL })
   const second = await work(server.url, 3)
   expect(second).toEqual({ isDone: true, signal: null })
   expectEachOnce(receiver, 3)
@@ -111,7 +112,7 @@ test.each([
 ])('runs the handler after the worker dies at %s, although nobody calls again', async (dieAt, runs) => {
   const receiver = createFakeApi()
   await using server = await startServer(receiver)
-  expect(await work(server.url, 1, { dieAt, hasHandler: true })).toEqual({ isDone: false, signal: 'SIGKILL' })
+  expect(await work(server.url, 1, { dieAt, hasHandler: true })).toEqual({ isDone: false, signal: SELF_KILL_SIGNAL })
   expect(await work(server.url, 0, { hasHandler: true })).toEqual({ isDone: true, signal: null })
   expect(readHandled()).toEqual(Array(runs).fill('order-1 succeeded'))
   expectEachOnce(receiver, 1)

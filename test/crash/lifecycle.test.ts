@@ -14,6 +14,7 @@ import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
 import { removeTree } from '../support/files.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
+import { isWindows } from '../support/platform.ts'
 
 const program = await bundleProgram(join(import.meta.dirname, 'programs/life.ts'))
 
@@ -66,6 +67,9 @@ test('an idle worker exits without close(), and its journal file is private', as
   await live(5, [], '', async ({ ended, receiver, path }) => {
     expect(await ended).toEqual([0, null])
     expect(receiver.ledger.effects).toHaveLength(5)
+
+    // Windows has no file modes.
+    if (isWindows) return
     expect(statSync(path).mode & 0o777).toBe(0o600)
     expect(statSync(join(path, '..')).mode & 0o777).toBe(0o700)
   })

@@ -2,15 +2,19 @@
 import { findAlerts } from 'billonce/admin'
 import { postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
-import { afterAll, expect, test } from 'vitest'
+import { beforeAll, expect, test } from 'vitest'
 import { buildResting, testRestingHint } from '../../core/journal/resting-cases.ts'
 import { newDatabase } from '../../support/postgres.ts'
 
-const server = await newDatabase()
-const pool = new pg.Pool({ connectionString: server.url })
-afterAll(async () => {
-  await pool.end()
-  await server.stop()
+let pool: pg.Pool
+beforeAll(async () => {
+  const server = await newDatabase()
+  pool = new pg.Pool({ connectionString: server.url })
+
+  return async () => {
+    await pool.end()
+    await server.stop()
+  }
 })
 
 let schemas = 0

@@ -8,6 +8,7 @@ import { beforeEach, expect, test, vi } from 'vitest'
 import { defaultJournal } from '../../../src/core/journal/default-node.ts'
 import { removeTree } from '../../support/files.ts'
 import { nodeArguments } from '../../support/node-program.ts'
+import { isWindows } from '../../support/platform.ts'
 
 const [EXT4, TMPFS, OVERLAY] = [0xef_53, 0x01_02_19_94, 0x79_4c_76_30]
 const HOSTS = [
@@ -72,7 +73,8 @@ test('is quiet on other hosts', async () => {
   expect(warnings).toEqual([])
 })
 
-test('is quiet on a volume, also in a new folder or through a symlink', async () => {
+// On Windows, only an administrator can create a symlink.
+test.skipIf(isWindows)('is quiet on a volume, also in a new folder or through a symlink', async () => {
   vi.stubEnv('FLY_MACHINE_ID', '1')
   await open('mount/new/journal.sqlite')
   fs.symlinkSync(join(folder, 'mount/new/journal.sqlite'), join(folder, 'link.sqlite'))

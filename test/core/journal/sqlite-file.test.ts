@@ -30,6 +30,7 @@ import { removeTree } from '../../support/files.ts'
 import { startProgram } from './programs.ts'
 import { canMountDisk } from '../../support/disk.ts'
 import { casesOfRun } from '../../support/length.ts'
+import { isWindows } from '../../support/platform.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
@@ -93,7 +94,8 @@ describe('a new journal', () => {
     expect(readdirSync(folder)).toEqual([])
   })
 
-  test('makes its folder and files accessible only to the owner, regardless of umask', async () => {
+  // Windows has no file modes.
+  test.skipIf(isWindows)('makes its folder and files accessible only to the owner, regardless of umask', async () => {
     path = join(folder, 'deep', 'er', 'journal.sqlite')
     const umask = process.umask(0)
     try {
@@ -397,7 +399,8 @@ describe('an open journal', () => {
     },
   )
 
-  test('stops writing once its file has been moved away', async () => {
+  // Windows cannot move an open file.
+  test.skipIf(isWindows)('stops writing once its file has been moved away', async () => {
     const journal = open()
     await journal.insert(sampleEntry(), [])
     mkdirSync(join(folder, 'aside'))

@@ -2,7 +2,7 @@
 // @fresh-modules: each warning is emitted only once
 import { mkdirSync, mkdtempSync, readdirSync, realpathSync } from 'node:fs'
 import { homedir, tmpdir } from 'node:os'
-import { dirname, join } from 'node:path'
+import { dirname, join, resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { createBillingClient, setLogger } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
@@ -10,6 +10,7 @@ import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } fro
 import { readPlace } from '../../../src/core/journal/sqlite/location.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { removeTree } from '../../support/files.ts'
+import { isWindows } from '../../support/platform.ts'
 
 let folder = ''
 let warnings: string[] = []
@@ -41,14 +42,14 @@ describe('parsing the journal path', () => {
     [" '/var/lib/my shop/billing.sqlite'\r\n", '/var/lib/my shop/billing.sqlite'],
     ['~/billing.sqlite', join(homedir(), 'billing.sqlite')],
     ['"${HOME}/billing.sqlite"', join(homedir(), 'billing.sqlite')],
-    ['file:///var/lib/my%20shop/billing.sqlite', '/var/lib/my shop/billing.sqlite'],
+    [pathToFileURL('/var/lib/my shop/billing.sqlite').href, resolve('/var/lib/my shop/billing.sqlite')],
     ['./~/billing.sqlite', '~/billing.sqlite'],
     ['file:./billing.sqlite', 'billing.sqlite'],
     ['billing~1.sqlite', 'billing~1.sqlite'],
     ['""', '.billonce/journal.sqlite'],
   ])('resolves %j to %j', (text, path) => {
     vi.stubEnv('BILLONCE_JOURNAL', text)
-    expect(readPlace()).toEqual({ path: path.startsWith('/') ? path : join(folder, path), isNamed: text !== '""' })
+    expect(readPlace()).toEqual({ path: resolve(folder, path), isNamed: text !== '""' })
     if (text !== '""') expect(readPlace(text)).toEqual(readPlace())
   })
 })
@@ -57,7 +58,8 @@ test.each([
   ['postgresql://ada:hunter2@db.example.com/app', /URL of a database.*postgresJournal/],
   ['"postgres://ada:hunter2@db.example.com/app"', /URL of a database.*postgresJournal/],
   ['mysql://ada:hunter2@db.example.com/app', /unsupported URL.*file path/],
-  ['file://hunter2.example.com/journal.sqlite', /not a local file URL.*path/],
+  // On Windows, this is the URL of a network share.
+  ...(isWindows ? [] : [['file://hunter2.example.com/journal.sqlite', /not a local file URL.*path/] as const]),
   ['file:journal.sqlite?key=hunter2', /not a local file URL.*path/],
   ['${HUNTER2}/journal.sqlite', /only a shell expands.*full path/],
   ['~hunter2/journal.sqlite', /only a shell expands.*full path/],
@@ -76,7 +78,8 @@ test.each([
   expect(readdirSync(folder)).toEqual([])
 })
 
-describe('a journal that 0.1.0 created at the literal, unparsed path', () => {
+// Only Unix allows quotes and colons in the name of a folder.
+describe.skipIf(isWindows)('a journal that 0.1.0 created at the literal, unparsed path', () => {
   test.each([
     ['~/billonce-test-of-a-place/journal.sqlite', /billonce has put a journal at \S+\/~\/billonce-test/],
     ['"/nowhere/journal.sqlite"', /then move the file and its -wal to \/nowhere\/journal\.sqlite/],

@@ -18,6 +18,7 @@ import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { BASE_URL } from '../../support/world.ts'
+import { SELF_KILL_SIGNAL } from '../../support/platform.ts'
 import { findAccount, getCredentials, leaveUsage, listBilled, usage } from './accounts.ts'
 
 vi.setConfig({ testTimeout: 90_000, hookTimeout: 60_000 })
@@ -67,7 +68,7 @@ test.runIf(process.platform === 'linux').each(['SQLite', 'PostgreSQL'])(
   async (name) => {
     const path = join(folder, 'killed.sqlite')
     await expect(runProgram('killed-worker.ts', name === 'SQLite' ? path : server.url)).rejects.toMatchObject({
-      signal: 'SIGKILL',
+      signal: SELF_KILL_SIGNAL,
     })
     const { tenants, receiver } = setUp(name === 'SQLite' ? sqliteJournal({ path }) : postgresJournal({ pool }))
 
