@@ -27,7 +27,7 @@ const track = <Start extends typeof setTimeout | typeof setInterval>(start: Star
   new Proxy(start, {
     apply(target, self, args) {
       const timer = Reflect.apply(target, self, args) as NodeJS.Timeout
-      const caller = getCallSites(2)[1]?.scriptName ?? ''
+      const caller = getCallSites(2)[1]?.scriptName.replaceAll('\\', '/') ?? ''
       if (caller.includes('/src/') && !caller.includes('/node_modules/')) timers.add(timer)
       return timer
     },

@@ -2,16 +2,20 @@
 import { findAlerts } from 'billonce/admin'
 import { mongoJournal } from 'billonce/stores/mongodb'
 import mongoose from 'mongoose'
-import { afterAll, expect, test } from 'vitest'
+import { beforeAll, expect, test } from 'vitest'
 import { buildResting, contradict, listIds, testRestingHint } from '../../core/journal/resting-cases.ts'
 import { startMongod } from '../../support/mongodb.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
 
-const server = await startMongod()
-const client = await mongoose.mongo.MongoClient.connect(server.url)
-afterAll(async () => {
-  await client.close()
-  await server.stop()
+let client: mongoose.mongo.MongoClient
+beforeAll(async () => {
+  const server = await startMongod()
+  client = await mongoose.mongo.MongoClient.connect(server.url)
+
+  return async () => {
+    await client.close()
+    await server.stop()
+  }
 })
 
 testRestingHint(() => mongoJournal(client.db(crypto.randomUUID())))

@@ -54,7 +54,7 @@ describe('parsing the journal path', () => {
   })
 })
 
-test.each([
+test.each<readonly [string, RegExp]>([
   ['postgresql://ada:hunter2@db.example.com/app', /URL of a database.*postgresJournal/],
   ['"postgres://ada:hunter2@db.example.com/app"', /URL of a database.*postgresJournal/],
   ['mysql://ada:hunter2@db.example.com/app', /unsupported URL.*file path/],
