@@ -54,6 +54,7 @@ test('every documented command exists', () => {
     const [program = '', ...args] = line.replace(/\s+#.*$/, '').split(' ')
     if (program === './dev') expect(help, line).toMatch(new RegExp(`^  ${args[0]}\\)$`, 'm'))
     else if (program === 'node') expect(existsSync(join(repositoryRoot, args.at(-1) ?? '')), line).toBe(true)
+    else if (program === 'npm' && args[0] === 'install') expect(args[1], line).toContain('billonce')
     else if (program === 'npm') expect(scripts, line).toContain(args[0] === 'run' ? args[1] : args[0])
     else if (program === 'npx' && args[0] === 'billonce') {
       expect(commandLine, line).toContain(`.command('${args[1]}')`)
