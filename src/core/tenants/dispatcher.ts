@@ -4,6 +4,7 @@
  */
 import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
+import { JournalOutageLog } from '../scheduler/background/journal-outage.ts'
 import { POLL_INTERVAL_MS } from '../scheduler/background/poll.ts'
 import type { BackgroundDelivery } from '../scheduler/background/loop.ts'
 import { LookUpSchedule } from '../scheduler/background/look-ups.ts'
@@ -77,6 +78,7 @@ export class Dispatcher {
     const { signal } = this.#halt
     const { hasLookUps, lookUpStates } = this.#root.receiver
     const schedule = new LookUpSchedule(clock)
+    const outageLog = new JournalOutageLog(this.#root.journal)
     let isFirst = true
 
     while (!signal.aborted) {
@@ -90,8 +92,10 @@ export class Dispatcher {
         const maxAgeMs = isFirst ? Infinity : schedule.takeDueAgeMs()
         if (hasLookUps && maxAgeMs > 0) this.#runLookUps(listScopes(open, lookUpStates), maxAgeMs)
         isFirst = false
-      } catch {
-        // The failure was emitted as an event. Try again at the next poll.
+        outageLog.recordSuccess()
+      } catch (error) {
+        // The next poll tries again.
+        outageLog.recordFailure(error)
       }
 
       await clock.sleep(POLL_INTERVAL_MS, signal, 'idle')
