@@ -202,7 +202,8 @@ const DEFAULT_TIMEOUT_MS = 300_000
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
- * const credits = createCredits({ pool: new Pool(), schema: 'billonce' })
+ * const pool = new Pool({ connectionTimeoutMillis: 30_000, keepAlive: true, keepAliveInitialDelayMillis: 10_000 })
+ * const credits = createCredits({ pool, schema: 'billonce' })
  */
 export function createCredits<Tx = unknown>(options: CreditsOptions<Tx>): Credits<TransactionOr<Tx, PostgresClient>> {
   assertKnownOptions(options, ['pool', 'schema', 'prefix', 'ormAdapter', 'onError'], '')

@@ -225,7 +225,8 @@ export function createInbox<Tx = unknown>(
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
- * const inbox = createInbox({ pool: new Pool({ connectionString: process.env['DATABASE_URL'] }), schema: 'billonce' })
+ * const pool = new Pool({ connectionTimeoutMillis: 30_000, keepAlive: true, keepAliveInitialDelayMillis: 10_000 })
+ * const inbox = createInbox({ pool, schema: 'billonce' })
  */
 export function createInbox<Tx = unknown>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>>
 export function createInbox<Tx>(options: InboxOptions<Tx>): Inbox<TransactionOr<Tx, Transaction>> {

@@ -2,6 +2,7 @@
 import { InvalidInputError } from '../../core/errors.ts'
 import type { JournalStore, SharedJournal } from '../../core/journal/store.ts'
 import { getLeaseOwner, isLeaseOwnerGone, Leases } from './leases.ts'
+import { isMarkedAsCallback } from './callback-transaction.ts'
 import { Database } from './database.ts'
 import type { DatabaseSettings } from './database.ts'
 import { createBatchHandlers } from './batch-handlers.ts'
@@ -78,7 +79,12 @@ export interface PostgresJournalOptions extends PostgresJournalPlace {
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
- * const pool = new Pool({ connectionString: process.env['DATABASE_URL'] })
+ * const pool = new Pool({
+ *   connectionString: process.env['DATABASE_URL'],
+ *   connectionTimeoutMillis: 30_000,
+ *   keepAlive: true,
+ *   keepAliveInitialDelayMillis: 10_000,
+ * })
  * const billing = createBillingClient({ ...options, journal: postgresJournal({ pool, schema: 'billonce' }) })
  */
 export function postgresJournal(options: PostgresJournalOptions): JournalStore & SharedJournal {
@@ -128,6 +134,7 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
             guardTransaction(client, 'savepoint'),
             bindJournal(createTransactionQuery(client), database, { client: 'ours' }),
           ),
+        isMarkedAsCallback(work),
       ),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async isGone(owner) {

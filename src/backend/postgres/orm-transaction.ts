@@ -1,6 +1,7 @@
 /** Runs the user's callback in a transaction that the user's ORM opens, so that the callback can use that ORM. */
 import { raceTimeout } from '../../core/async.ts'
 import { JournalUnavailableError, mustBe } from '../../core/errors.ts'
+import { retryUntilDone } from '../../core/retry.ts'
 import { classifyDriverError } from './errors.ts'
 import type { PostgresClient, Query } from './pool.ts'
 import { createTransactionQuery, findSqlState } from './transaction-query.ts'
@@ -53,38 +54,50 @@ export function readOrmAdapter<Tx>(adapter: OrmAdapter<Tx> | undefined): OrmAdap
   return adapter as OrmAdapter<unknown> | undefined
 }
 
+/** @param assertInTime call it before the user's callback, which must not start in a transaction that we have given up */
+export type OrmWork<T> = (transaction: unknown, client: PostgresClient, assertInTime: () => void) => Promise<T>
+
 /**
  * Runs `work` in a transaction of the ORM, and resolves once that is committed.
  *
  * @throws any error from `work` or the ORM. The transaction was rolled back, unless the response to its `COMMIT` was lost
  *   or late.
  */
-export async function runOrmTransaction<T>(
-  adapter: OrmAdapter<unknown>,
-  work: (transaction: unknown, client: PostgresClient) => Promise<T>,
-): Promise<T> {
+export async function runOrmTransaction<T>(adapter: OrmAdapter<unknown>, work: OrmWork<T>): Promise<T> {
   let finished: { readonly result: T } | undefined
   let isLate = false
   let onLate: (() => void) | undefined
 
-  const run = async (transaction: unknown): Promise<void> => {
+  const assertInTime = (): void => {
     if (isLate) throw createTimeoutError()
+  }
+
+  const run = async (transaction: unknown): Promise<void> => {
+    assertInTime()
     const client = adapter.wrap(transaction)
     const query = createTransactionQuery(client)
     markOrmClient(client)
 
     const late = new Promise<undefined>((resolve) => (onLate = () => resolve(undefined)))
-    const running = work(transaction, client).then((result) => ({ result }))
-    const inTime = await Promise.race([running, late])
-    if (!inTime) {
-      if (!adapter.rejectsLateQueries && !(await endConnection(query))) await running
-      throw createTimeoutError()
-    }
+    const running = work(transaction, client, assertInTime).then((result) => ({ result }))
 
-    // If the callback has swallowed an SQL error, COMMIT rolls back without an error. Run SELECT 1 first, because it
-    // does throw.
-    await query('SELECT 1 AS ok')
-    finished = inTime
+    try {
+      const inTime = await Promise.race([running, late])
+      if (!inTime) {
+        if (!adapter.rejectsLateQueries && !(await endConnection(query))) await running
+        throw createTimeoutError()
+      }
+
+      // If the callback has swallowed an SQL error, COMMIT rolls back without an error. Run SELECT 1 first, because it
+      // does throw.
+      await query('SELECT 1 AS ok')
+      finished = inTime
+    } catch (error) {
+      // A statement may still be running, unless the error is the server's. If the ORM's ROLLBACK timed out behind it,
+      // the pool would get an open transaction, and later writes on that connection would be lost.
+      if (findSqlState(error) === undefined) await queryDespiteTimeout(query, 'SELECT 1 AS ok').catch(() => {})
+      throw error
+    }
   }
 
   const hasEnded = await raceTimeout(
@@ -116,9 +129,29 @@ function createTimeoutError(): JournalUnavailableError {
  */
 async function endConnection(query: Query): Promise<boolean> {
   try {
-    await query('SELECT pg_terminate_backend(pg_backend_pid())')
+    await queryDespiteTimeout(query, 'SELECT pg_terminate_backend(pg_backend_pid())')
     return true
   } catch (error) {
     return classifyDriverError({ code: findSqlState(error) }).isConnectionOver
   }
+}
+
+/**
+ * Repeats a statement until the server responds or the connection breaks. With `query_timeout`, `pg` drops a statement
+ * that waits behind another one (`query` in https://github.com/brianc/node-postgres/blob/master/packages/pg/lib/client.js).
+ */
+async function queryDespiteTimeout(query: Query, statement: string): Promise<void> {
+  // Even with a timeout of a second, this outlasts the 16 minutes after which TCP gives up.
+  const MAX_RETRIES = 1000
+
+  const attempt = async (): Promise<{ kind: 'done' } | { kind: 'timed-out' }> => {
+    try {
+      await query(statement)
+      return { kind: 'done' }
+    } catch (error) {
+      if (String(classifyDriverError(error).cause).includes('Query read timeout')) return { kind: 'timed-out' }
+      throw error
+    }
+  }
+  await retryUntilDone(attempt, { retries: MAX_RETRIES, wait: () => undefined })
 }

@@ -62,6 +62,9 @@ async function moveTables(flags: Flags): Promise<ExitCode> {
   try {
     client = (await pool.connect()).on('error', () => {})
     await client.query(`BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL lock_timeout = ${timeoutMs}`)
+    // If this machine vanishes, the tables must not stay locked for hours. This limits only the time between statements.
+    await client.query(`SELECT set_config('idle_in_transaction_session_timeout', '70s', true)
+      WHERE current_setting('idle_in_transaction_session_timeout') = '0'`)
     tables = await listTablesToMove(client, move, label)
     if (stopped && tables.length > 0) await moveToSchema(client, move, tables)
     await client.query('COMMIT')

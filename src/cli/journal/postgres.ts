@@ -40,6 +40,9 @@ export async function openPool(url: string, waitMs: number, sourceHint: string):
     connectionString: config,
     // Later than the journal's own timeout. pg's error has no code, and would be reported as an unreachable database.
     connectionTimeoutMillis: Math.min(timeoutMs + CONNECT_MARGIN_MS, MAX_TIMEOUT_MS),
+    // The statements of move-tables have no time limit, so only this notices a server that has vanished.
+    keepAlive: true,
+    keepAliveInitialDelayMillis: 10_000,
     fallback_application_name: 'billonce',
     max: 4,
   })

@@ -13,7 +13,8 @@ import { isDate } from '../../../core/model/timestamp.ts'
 import { parseObjectId } from '../../../core/model/identifiers.ts'
 import { getLedgerInternals } from '../../credits/internals.ts'
 import type { LedgerInternals, TransactionLedger } from '../../credits/internals.ts'
-import { MAX_TRANSACTION_MS, runOrmTransaction } from '../../../backend/postgres/orm-transaction.ts'
+import { markAsCallback, runOrmCallback } from '../../../backend/postgres/callback-transaction.ts'
+import { MAX_TRANSACTION_MS } from '../../../backend/postgres/orm-transaction.ts'
 import type { OrmAdapter } from '../../../backend/postgres/orm-transaction.ts'
 import type { NewPayment, PaidSession } from '../answer.ts'
 import type { StripeApi } from '../api/api.ts'
@@ -233,13 +234,15 @@ export class Grants {
     const find = async (db: unknown): Promise<boolean> => Boolean(await this.#findAccount(buyer, db))
 
     try {
-      if (this.#ormAdapter) return await runOrmTransaction(this.#ormAdapter, find)
-      const hasAccount = await this.#records.store.transaction?.(async (db) => {
-        const result = await raceTimeout(find(db), MAX_TRANSACTION_MS)
-        // Only an error closes the connection that `getAccount` may still be using.
-        if (result === undefined) throw new Error('grants.getAccount did not finish in 60 seconds.')
-        return result
-      })
+      if (this.#ormAdapter) return await runOrmCallback(this.#ormAdapter, find)
+      const hasAccount = await this.#records.store.transaction?.(
+        markAsCallback(async (db) => {
+          const result = await raceTimeout(find(db), MAX_TRANSACTION_MS)
+          // Only an error closes the connection that `getAccount` may still be using.
+          if (result === undefined) throw new Error('grants.getAccount did not finish in 60 seconds.')
+          return result
+        }),
+      )
       return hasAccount === true
     } catch {
       // The error may be transient. A needless alert is better than credits that are lost silently.

@@ -109,6 +109,23 @@ test.each([
   await expectState(balance)
 })
 
+test.each(['pg', 'postgres.js'])('the server limits the idle time of getAccount (%s)', async (driver) => {
+  const sql = postgres(ledgers.getServer().url, { max: 1 })
+  onTestFinished(() => sql.end())
+  const ormAdapter = driver === 'pg' ? undefined : (postgresJsAdapter(sql) as OrmAdapter<unknown>)
+  const settings: unknown[] = []
+  const getAccount: GrantsOptions['getAccount'] = async (_buyer, db) => {
+    settings.push(...(await (ormAdapter?.wrap(db) ?? db).query('SHOW idle_in_transaction_session_timeout')).rows)
+    return undefined
+  }
+
+  const { buy, deliver } = setUp({}, getAccount, { ormAdapter })
+  await buy('pack:ada:1')
+  await deliver()
+
+  expect(settings[0]).toEqual({ idle_in_transaction_session_timeout: '70s' })
+})
+
 test.each(['pg', 'postgres.js'])(
   'an SQL error in getAccount holds up no callback, and loses no grant (%s)',
   { tags: 'full' },
