@@ -1,9 +1,16 @@
-/** Runs the SQL of docs/postgres.md on a real server. */
-import { postgresJournal, postgresJournalSql } from 'billonce/postgres'
+/** Runs the SQL, the pool and the transactions of the manual on a real server. */
+import { globSync } from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { enqueueIn, postgresJournal, postgresJournalSql } from 'billonce/postgres'
+import express from 'express'
 import pg from 'pg'
-import { expect, test } from 'vitest'
+import { expect, onTestFinished, test, vi } from 'vitest'
+import { repositoryRoot } from '../support/bundle.ts'
 import { newDatabase } from '../support/postgres.ts'
+import { startSilentProxy } from '../support/silent-proxy.ts'
+import { setUp } from '../support/world.ts'
 import { blocksOf, textOf } from './markdown.ts'
+import { runBlock } from './run-block.ts'
 
 const page = textOf('docs/postgres.md')
 
@@ -29,3 +36,83 @@ test('the documented grants are sufficient', async () => {
     await server.stop()
   }
 }, 60_000)
+
+async function setUpProxy() {
+  const server = await newDatabase()
+  const direct = new pg.Pool({ connectionString: server.url })
+  const proxy = await startSilentProxy(server.url)
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'], shouldAdvanceTime: true })
+
+  onTestFinished(async () => {
+    vi.useRealTimers()
+    proxy.close()
+    await direct.end()
+    await server.stop()
+  })
+  return { direct, proxy }
+}
+
+test('the printed pool recovers after all its connections have got no response', async () => {
+  const { proxy } = await setUpProxy()
+  const scope = { Pool: pg.Pool, postgresJournal, process: { env: { DATABASE_URL: proxy.url } } }
+  const pool = await runBlock<pg.Pool>('docs/postgres.md', 'postgresJournal(', scope, 'pool')
+
+  proxy.silenceAt(/^/, Infinity)
+  void Promise.allSettled(Array.from({ length: 10 }, () => pool.query('SELECT 1')))
+  while (proxy.silenced < 10) await sleep(5)
+  proxy.recover()
+  await vi.advanceTimersByTimeAsync(30_000)
+
+  expect(await postgresJournal({ pool, schema: 'billonce' }).countOpen()).toEqual([])
+})
+
+test('every printed pool has those settings, except in two short scripts', () => {
+  const SETTINGS = /connectionTimeoutMillis: 30_000,\s+keepAlive: true,\s+keepAliveInitialDelayMillis: 10_000/
+  const blocks = globSync('docs/*.md', { cwd: repositoryRoot })
+    .flatMap((path) => ['ts', 'js'].flatMap((language) => blocksOf(textOf(path), language)))
+    .map(({ code }) => code)
+    .filter((code) => /new (?:pg\.)?Pool\(/.test(code) && !/checkServer\(|migratePostgresJournal\(/.test(code))
+
+  expect(blocks.length).toBeGreaterThan(10)
+  for (const code of [...blocks, textOf('examples/nextjs/lib/db.ts')]) expect(code).toMatch(SETTINGS)
+})
+
+test.for([
+  ['placeOrder', 'docs/postgres.md', '(id) => placeOrder(id, 900)'],
+  ['spendOnce', 'docs/server.md', "(key) => spendOnce('ada', key, 1)"],
+] as const)('a query_timeout in %s loses no later write', async ([marker, path, call]) => {
+  const { direct, proxy } = await setUpProxy()
+  await direct.query(`CREATE TABLE orders (id text, amount int); CREATE TABLE wallets (account text, credits int);
+    CREATE TABLE spends (account text, request_key text, cost int)`)
+  const pool = new pg.Pool({ connectionString: proxy.url, query_timeout: 5000, max: 1 })
+  const [billing, other] = [pool, direct].map(
+    (pool) => setUp({ journal: postgresJournal({ pool, schema: 'billonce' }) }).billing,
+  )
+  const usage = { kind: 'usage', subject: 'pages', operationId: 'job-1' }
+  await billing!.find(usage)
+
+  function Pool(): pg.Pool {
+    return pool
+  }
+  const scope = {
+    Pool,
+    DatabaseError: pg.DatabaseError,
+    billing,
+    enqueueIn,
+    express,
+    signIn() {},
+    console: { error() {} },
+  }
+  const run = await runBlock<(id: string) => Promise<unknown>>(path, marker, scope, call)
+  await run('first')
+
+  proxy.silenceAt(/INSERT INTO/)
+  const failing = run('second').catch(String)
+  while (proxy.silenced === 0) await sleep(5)
+  await vi.advanceTimersByTimeAsync(11_000)
+  expect(await failing).toContain('Query read timeout')
+  proxy.thaw()
+
+  await billing!.recordUsage({ meter: 'pages', quantity: 1 }, { operationId: 'job-1' })
+  expect(await other!.find(usage)).toMatchObject({ status: 'succeeded' })
+})
