@@ -162,7 +162,8 @@ export function memoryJournal(): JournalStore {
           const historyId = toHistoryId(entry)
           const remaining = (histories.get(historyId) ?? []).filter((other) => other !== row)
 
-          histories.set(historyId, remaining)
+          if (remaining.length > 0) histories.set(historyId, remaining)
+          else histories.delete(historyId)
           if (row) addToCount(row, -1)
           if (row) unhandled.delete(row)
           rows.delete(id)
