@@ -43,6 +43,7 @@ export function createRevision(situation: Situation, number: number, state: Revi
     hasOrderMetadata: revisions.length === 0 || revisions.some(({ hasOrderMetadata }) => hasOrderMetadata),
     tries: [],
     tryLog: undefined,
+    requestDigest: undefined,
     failures: [],
     expiry: undefined,
     subscriptionId: undefined,
@@ -65,8 +66,13 @@ export function createClosingRevision(situation: Situation): Revision {
 /**
  * The next revision, with the request that creates its PaymentIntent. The request does not confirm, so no money moves.
  */
-export function createDraft(situation: Situation, terms: Terms, params: FormFields): Revision {
-  const revision = createRevision(situation, getNextNumber(situation), { kind: 'draft' })
+export function createDraft(
+  situation: Situation,
+  terms: Terms,
+  params: FormFields,
+  number: number = getNextNumber(situation),
+): Revision {
+  const revision = createRevision(situation, number, { kind: 'draft' })
   const { entry } = revision
   const withKey = { ...toFields(params['metadata']), [INTENT_METADATA.key]: entry.key }
   const withName = { ...withKey, [INTENT_METADATA.scope]: entry.scope, [INTENT_METADATA.order]: entry.operationId }

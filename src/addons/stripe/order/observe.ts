@@ -9,6 +9,7 @@ import type { NewPayment } from '../answer.ts'
 import { hasVoucherOut, NEW_CARD_NEEDED, toAnswer, toPayment } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
 import { isExpiredInAuthentication, MAX_AUTHENTICATION_MS } from '../api/session.ts'
+import { allowKeyReuse } from './key-reuse.ts'
 import { createClosingRevision, withIntent } from './new-revision.ts'
 import { searchBefore } from '../recovery/search-plan.ts'
 import { update } from './situation.ts'
@@ -34,8 +35,12 @@ export function recordCreate({ revisions, stripe: { created } }: Situation): Ste
     return isItsCard ? { ...cardTry, declineCode: NEW_CARD_NEEDED } : cardTry
   }
 
-  // End the revision after any error. Stripe may replay the error for a day, so the next create needs a new key.
-  return update({ ...endRevision(draft, 'not-created'), tries: draft.tries.map(withCode) })
+  // End the revision after any error. Stripe may replay the error for a day, so the next create usually needs a new key.
+  const isRejected = result.kind === 'rejected' || result.kind === 'card-rejected'
+  return update({
+    ...endRevision(isRejected ? allowKeyReuse(draft) : draft, 'not-created'),
+    tries: draft.tries.map(withCode),
+  })
 }
 
 export function recordIntents(situation: Situation): Step | undefined {

@@ -6,6 +6,7 @@
 import type { EvidenceRecord } from '../../../core/model/evidence.ts'
 import { deriveTryId, findSavedCard, isOffSession } from './card.ts'
 import type { Card } from '../api/api.ts'
+import { allowKeyReuse } from './key-reuse.ts'
 import type { OrderAnswer, Situation, Step } from './situation.ts'
 import { findEndRecord, isIn, withEndRecord } from './state.ts'
 import type { EndReason, Revision, Try } from './state.ts'
@@ -83,7 +84,7 @@ export function withoutTry(revision: Revision, { id, savedCard }: Try): Revision
   // End a draft whose request contains this attempt's saved card, because `decodeRevision` reads that card as a pending
   // attempt. We cannot remove the card instead: a request must not change under its idempotency key.
   const isInDraft = isIn(revision, 'draft') && savedCard && savedCard === findSavedCard(revision.entry.request.body)
-  return isInDraft ? endRevision(next, 'not-created') : next
+  return isInDraft ? endRevision(allowKeyReuse(next), 'not-created') : next
 }
 
 /**

@@ -26,14 +26,12 @@ export function createOutages(world: World): Record<string, Fault> {
   const reject = (code: string): Record<string, unknown> => ({
     error: { type: 'invalid_request_error', code, message: code },
   })
-  // Stripe replays the saved response of a key before it looks at the account.
-  const isNewKey: Condition = ({ key }) =>
-    !world.stripe.ledger.requests.some((one) => one.key === key && ['executed', 'refused', 'failed'].includes(one.did))
   return {
     'the secret key has expired': status(401, { when, body: reject('api_key_expired') }),
     'Stripe rejects the account': status(400, {
       kind: 'confirm',
-      when: isNewKey,
+      // Stripe replays the saved response of a key before it looks at the account.
+      when: ({ key }) => isNewKey(world, key),
       body: reject('testmode_charges_only'),
     }),
     'every create gets a 500': savedFailure(500, { kind: 'create' }),
@@ -56,4 +54,16 @@ export function createOutages(world: World): Record<string, Fault> {
 
 export function createRefundOutage(): Fault {
   return savedFailure(500, { kind: 'refund', when: isFromShop })
+}
+
+/** An expired secret key, or a deleted customer. Stripe still replays a key under which it has stored a response. */
+export function createRejection(world: World): Fault {
+  const error = { type: 'invalid_request_error', code: 'resource_missing', param: 'customer' }
+  const deletedCustomer = status(400, { kind: 'create', when: ({ key }) => isNewKey(world, key), body: { error } })
+
+  return world.pick([deletedCustomer, createOutages(world)['the secret key has expired']!])
+}
+
+function isNewKey({ stripe }: World, key: unknown): boolean {
+  return !stripe.ledger.requests.some((one) => one.key === key && ['executed', 'refused', 'failed'].includes(one.did))
 }

@@ -179,6 +179,22 @@ export function createAbandonedHistory(seed: number): History {
   return { seed, setup: { ...setup, checkout }, steps: [{ kind: 'abandon', seed }, ...steps] }
 }
 
+/** A history that begins with a job which Stripe rejects, and which runs again between the other steps. */
+export function createRejectedHistory(seed: number): History {
+  const { setup, steps } = createHistory(seed)
+  const random = seeded(seed + 1)
+  const toStep = (kind: StepKind) => ({ kind, seed: Math.floor(random() * 2 ** 31) })
+
+  const start = (['rejectJobs', 'paidJob', 'repeat', 'backup'] as const).map(toStep)
+  const repairAt = Math.floor(random() * 4)
+  const rest = steps.flatMap((step, index) => [
+    ...(index === repairAt ? [toStep('repair')] : []),
+    toStep('repeat'),
+    step,
+  ])
+  return { seed, setup, steps: [...start, ...rest] }
+}
+
 function drawSteps(runs: readonly Run[], without: readonly StepKind[], random: () => number): History['steps'] {
   return Array.from({ length: RUNS_PER_HISTORY }, () => runs[Math.floor(random() * runs.length)] ?? [])
     .flat()

@@ -5,7 +5,7 @@ import type { PaymentsResumeOptions } from 'billonce/stripe'
 import type { Card, SessionInput, StripeEvent } from 'billonce/testing/stripe'
 import { pass, quiet, settled } from '../../../support/world.ts'
 import { backUp, createJournal, restore } from './database.ts'
-import { createOutages, createRandomFaults, createRefundOutage } from './faults.ts'
+import { createOutages, createRandomFaults, createRefundOutage, createRejection } from './faults.ts'
 import { KEY_WINDOW_MS } from './invariants.ts'
 import type { Process } from './process.ts'
 import type { Call } from './trace.ts'
@@ -32,6 +32,11 @@ export const STEPS = {
   job: (world) => tryInJob(world, world.pick([...CARDS, 'pm_card_visa', 'removed', DEBIT])),
   /** Stripe rejects the create, and so stores nothing under its key. */
   removedJob: (world) => tryInJob(world, 'removed'),
+  /** Until a `repair`, Stripe rejects the create of every job. */
+  rejectJobs(world) {
+    world.trace.note('Stripe begins to reject jobs')
+    world.stripe.faults.add(createRejection(world))
+  },
   paidJob: (world) => tryInJob(world, 'pm_card_visa'),
   checkout: (world) => void checkOut(world, pickProcess(world)),
   hosted(world) {

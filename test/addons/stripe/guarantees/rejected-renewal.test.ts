@@ -1,0 +1,144 @@
+/** A job repeats a renewal whose create request Stripe rejects. */
+import { memoryJournal } from 'billonce'
+import { findAlerts } from 'billonce/admin'
+import type { Order, StripePayments } from 'billonce/stripe'
+import { savedFailure } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { hasReleases } from '../../../support/releases.ts'
+import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { chairs, entryOf, openShop } from '../shop.ts'
+import { loadPayments } from '../simulation/releases.ts'
+import { expiredKey, ID, MINUTE_MS, runCron, runDyingJob, runJob, saveCard, stripeError, VISA } from './actions.ts'
+
+virtualTime()
+
+const rejectParam = (param: string) => stripeError(400, { code: 'resource_missing', param }, { kind: 'create' })
+
+/** Repeats the job until its latest revision, the 13th, is the first whose key may be used again. */
+async function setUp(fault = rejectParam('customer')) {
+  const shop = openShop({ stripe: { faults: [fault] } })
+  const card = saveCard(shop, VISA)
+  const getRevision = async (): Promise<number | undefined> => (await entryOf(shop))?.revision
+
+  for (let run = 1; run <= 13; run += 1) {
+    await runJob(shop, card)
+    expect(await getRevision()).toBe(run)
+  }
+
+  const expectOneBodyForEachKey = (): void => {
+    const creates = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'create')
+    const keys = new Set(creates.map(({ key }) => key))
+    expect(new Set(creates.map(({ key, body }) => `${key} ${body}`)).size).toBe(keys.size)
+  }
+  const expectPaidOnce = (): void => {
+    expect([shop.stripe.ledger.charges.length, shop.told, shop.failed]).toEqual([1, [ID], []])
+    expectOneBodyForEachKey()
+  }
+
+  return { shop, card, getRevision, expectPaidOnce }
+}
+
+test.for([
+  ['a deleted customer', rejectParam('customer'), 'refused'],
+  ['a removed card', rejectParam('payment_method'), 'declined'],
+  ['an expired key', expiredKey(), 'refused'],
+] as const)('a day of runs with %s leaves 64 revisions instead of 301', async ([, fault, status]) => {
+  const { shop, card, getRevision, expectPaidOnce } = await setUp(fault)
+
+  for (let run = 0; run < 288; run += 1) {
+    await pass(5 * MINUTE_MS)
+    expect(await runJob(shop, card)).toMatchObject({ status })
+  }
+  expect(await getRevision()).toBe(64)
+  expect((await entryOf(shop))?.evidence).toHaveLength(1)
+  expect(JSON.stringify(await entryOf(shop))).not.toContain(card)
+
+  shop.stripe.faults.clear()
+  expect(await runJob(shop, card)).toMatchObject({ status: 'paid' })
+  expectPaidOnce()
+
+  expect(await runJob(shop, card, shop.newBackend({ journal: memoryJournal() }))).toMatchObject({ status: 'paid' })
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test('uses each key for a minute longer than the one before', async () => {
+  const { shop, card, getRevision } = await setUp()
+  const revisions = []
+
+  for (let minute = 0; minute < 7; minute += 1) {
+    await runJob(shop, card)
+    revisions.push(await getRevision())
+    await pass(MINUTE_MS)
+  }
+  expect(revisions).toEqual([13, 14, 14, 15, 15, 15, 16])
+})
+
+test.for<[string, Partial<Order>]>([
+  ['card', {}],
+  ['price', { amount: 4000 }],
+  ['transfer', { stripe: { transfer_data: { destination: 'acct_2' } } }],
+  ['connected account', { account: 'acct_2' }],
+  ['metadata', { stripe: { metadata: { run: '14' } } }],
+])('another %s gets a new key at once', async ([what, change]) => {
+  const { shop, card, getRevision } = await setUp()
+  shop.orders.set(ID, { ...chairs, ...change })
+
+  await runJob(shop, what === 'card' ? saveCard(shop, VISA) : card)
+  expect(await getRevision()).toBe(14)
+})
+
+test.for([
+  ['a 500', savedFailure(500, { kind: 'create', times: 1 })],
+  ['a key conflict', stripeError(400, { type: 'idempotency_error' }, { kind: 'create', times: 1 })],
+] as const)('%s under a reused key gets a new key at once', async ([, fault]) => {
+  const { shop, card, getRevision, expectPaidOnce } = await setUp()
+  shop.stripe.faults.clear()
+  shop.stripe.faults.add(fault)
+
+  expect(await runJob(shop, card)).toMatchObject({ status: 'paid' })
+  expect(await getRevision()).toBe(14)
+  expectPaidOnce()
+})
+
+test.for(['before create', 'after create', 'after confirm'] as const)(
+  'resume finishes a job that dies %s under a reused key',
+  async (at) => {
+    const { shop, card, getRevision, expectPaidOnce } = await setUp()
+    shop.stripe.faults.clear()
+
+    await runDyingJob(shop, card, at)
+    await runCron(shop)
+
+    expect(await getRevision()).toBe(13)
+    expectPaidOnce()
+  },
+)
+
+test('a run under an old key raises no alert while it is in flight', async () => {
+  const { shop, card, getRevision } = await setUp()
+  await pass(50_000)
+  await runDyingJob(shop, card, 'before create')
+
+  expect(await getRevision()).toBe(13)
+  expect(await settled(findAlerts(shop.journal, { olderThanMs: 30_000 }))).toEqual([])
+})
+
+test.skipIf(!hasReleases())('does not reuse a key that 0.13.0 has used', { tags: 'full' }, async () => {
+  const { shop, card, getRevision, expectPaidOnce } = await setUp()
+  const previous: StripePayments = (await loadPayments('0.13.0'))({
+    scope: 'shop/test',
+    secretKey: 'sk_test_1',
+    returnUrl: 'https://shop.example/thanks',
+    journal: shop.journal,
+    fetch: shop.stripe.fetch,
+    order: (id) => shop.orders.get(id),
+    onError() {},
+  })
+
+  await runJob(shop, saveCard(shop, VISA), previous)
+  shop.stripe.faults.clear()
+  await runJob(shop, card)
+
+  expect(await getRevision()).toBe(15)
+  expectPaidOnce()
+})
