@@ -91,7 +91,7 @@ test('every error class of every subpath has a row with its code', () => {
 })
 
 test('every error code in the source, including the command line, has a row', () => {
-  const codesOfNode = ['ERR_MODULE_NOT_FOUND', 'ERR_OUT_OF_RANGE', 'ERR_SSL_WRONG_VERSION_NUMBER']
+  const codesOfNode = ['ERR_MODULE_NOT_FOUND', 'ERR_OUT_OF_RANGE', 'ERR_SSL_SSL', 'ERR_SSL_WRONG_VERSION_NUMBER']
   const known = new Set([...readRows('errors.md', 'class'), ...readRows('errors.md', '`code`'), codesOfNode].flat())
   const source = globSync('src/**/*.ts', { cwd: repositoryRoot }).map(textOf).join('\n')
   const codes = source.match(/(?<=')ERR_[A-Z_]+(?=')/g) ?? []

@@ -43,9 +43,14 @@ const WRONG_SERVERS: [cause: string, Respond][] = [
   ['redirect', redirect],
   ['HTML', html(200)],
   ['HTML', html(400)],
-  ...['ECONNREFUSED', 'ENOTFOUND', 'ERR_SSL_WRONG_VERSION_NUMBER', 'ERR_TLS_CERT_ALTNAME_INVALID'].map(
-    (code): [string, Respond] => [code, networkError(code)],
-  ),
+  ...[
+    'ECONNREFUSED',
+    'ENOTFOUND',
+    'ERR_SSL_WRONG_VERSION_NUMBER',
+    'ERR_TLS_CERT_ALTNAME_INVALID',
+    'ERR_SSL_SSL/TLS_ALERT_HANDSHAKE_FAILURE',
+    'ERR_SSL_SSL/TLS_ALERT_UNSUPPORTED_CERTIFICATE',
+  ].map((code): [string, Respond] => [code, networkError(code)]),
 ]
 
 let logs: string[]
