@@ -110,6 +110,10 @@ describe('the rule', () => {
     expect(judge({ status })).toBe('paid, logged')
   })
 
+  test('does not hold pendingFinalSettlement in a payment field', () => {
+    expect(judge({ transactionStatus: 'pendingFinalSettlement' })).toBe('paid, logged')
+  })
+
   test.each<[JsonObject, Statuses, string]>([
     [{ status: 'on_hold' }, { on_hold: 'succeeded' }, 'paid'],
     [{ status: 'ok', payment_status: 'unpaid' }, { ok: 'succeeded' }, 'paid'],

@@ -1,0 +1,101 @@
+/** The charge route of your-own-api.md, at a server like the one that the page describes. */
+import { apiDialect, memoryJournal } from 'billonce'
+import type { Outcome } from 'billonce'
+import { findAlerts } from 'billonce/admin'
+import { expect, test } from 'vitest'
+import { pass, settled, virtualTime } from '../support/world.ts'
+import { createKillable } from './killable.ts'
+import { runBlock } from './run-block.ts'
+
+virtualTime()
+
+const HOUR_MS = 3_600_000
+
+/** A card's name is the state of its payment. */
+async function setUp({ lostResponses = 0, changes = {}, options = {} } = {}) {
+  const payments: { key: string | null; ref: string; state: string }[] = []
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    if (request.method === 'GET')
+      return Response.json(payments.find(({ ref }) => request.url.endsWith(`/payments/${ref}`)))
+
+    const key = request.headers.get('idempotency-key')
+    const { card, ...price } = (await request.json()) as { card: string }
+    const added = {
+      key,
+      ref: `pay_${payments.length}`,
+      state: card,
+      reason: 'insufficient_funds',
+      ...price,
+      ...changes,
+    }
+    const payment = payments.find((stored) => stored.key === key) ?? added
+    if (payment === added) payments.push(added)
+
+    if ((lostResponses -= 1) >= 0) throw new TypeError('fetch failed')
+    return Response.json(payment, { status: payment.state === 'declined' ? 402 : 200 })
+  }
+
+  const journal = memoryJournal()
+  const shipped: string[] = []
+  const scope = {
+    createBillingClient: createKillable(journal, fetch).createBillingClient,
+    apiDialect: (printed: Parameters<typeof apiDialect>[0]) => apiDialect({ ...printed, ...options }),
+    shipOrder: (id: string) => shipped.push(id),
+    process: { env: { BILLING_TOKEN: 'token' } },
+  }
+  type PayOrder = (order: object, card: string, revision?: number) => Promise<Outcome>
+  const payOrder = await runBlock<PayOrder>('docs/your-own-api.md', 'payOrder', scope, 'payOrder')
+
+  const pay = (card: string, revision?: number) => settled(payOrder({ id: 'order-991', amount: 1999 }, card, revision))
+  const expectPaidOnce = (): void => {
+    expect(payments.filter(({ state }) => state === 'paid')).toMatchObject([{ order: 'order-991', total: 19.99 }])
+    expect(shipped).toEqual(['order-991'])
+  }
+  return { journal, payments, shipped, pay, expectPaidOnce }
+}
+
+test.for([0, 1])('ships a paid order once, after %i lost responses', async (lostResponses) => {
+  const { pay, expectPaidOnce } = await setUp({ lostResponses })
+  const paid = { status: 'succeeded', attempts: lostResponses + 1, receipt: { id: 'pay_0', amount: 1999 } }
+
+  expect([await pay('paid'), await pay('paid')]).toMatchObject([paid, paid])
+  expectPaidOnce()
+})
+
+test.for([0, 1])('takes another card after a decline and %i lost responses', async (lostResponses) => {
+  const { pay, shipped, expectPaidOnce } = await setUp({ lostResponses })
+  const declined = await pay('declined')
+  expect([declined, shipped]).toMatchObject([{ status: 'rejected', rejection: { code: 'insufficient_funds' } }, []])
+
+  expect(await pay('paid', declined.revision + 1)).toMatchObject({ status: 'succeeded' })
+  expectPaidOnce()
+})
+
+test('takes no other card without the two options', async () => {
+  const { pay, payments } = await setUp({ options: { checksKeyFirst: false, keepsRejections: false } })
+  await pay('declined')
+
+  await expect(pay('paid', 2)).rejects.toMatchObject({ name: 'RevisionRefusedError', reason: 'unrecorded-refusal' })
+  expect(payments).toHaveLength(1)
+})
+
+test.for(['paid', 'declined'])('polls a pending payment until it is %s', async (state) => {
+  const { pay, payments, shipped, expectPaidOnce } = await setUp()
+  expect(await pay('pending')).toMatchObject({ status: 'accepted' })
+  await pass(HOUR_MS)
+  await expect(pay('paid', 2)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
+  expect(shipped).toEqual([])
+
+  payments[0]!.state = state
+  await pass(HOUR_MS)
+  if (state === 'declined') await pay('paid', 2)
+  expectPaidOnce()
+})
+
+test.for([{ total: 1.99 }, { currency: 'eur' }, { state: 'confirmed' }])('raises an alert for %j', async (changes) => {
+  const { pay, shipped, journal } = await setUp({ changes })
+
+  expect([await pay('paid'), shipped]).toMatchObject([{ status: 'unknown', reason: 'receipt-differs' }, []])
+  expect(await settled(findAlerts(journal))).toHaveLength(1)
+})
