@@ -26,6 +26,7 @@ type BusinessEvent =
     }
   | {
       readonly kind: 'export-finished'
+      /** The ID of your own record. A queue's IDs can start again at 1. */
       readonly job: string
       readonly customer: string
       readonly rows: number

@@ -1,4 +1,5 @@
 /** The sign-in screen, and the account sheet with storage persistence and installation. */
+import { wakeClients } from 'billonce'
 import type { JournalHealth } from 'billonce/admin'
 import { requestPersistence } from 'billonce/stores/indexeddb'
 import { signIn, signOut } from './auth.ts'
@@ -48,7 +49,8 @@ export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
     sheet.close()
     void change(signOut)
   })
-  byId('sign-in-again', HTMLButtonElement).addEventListener('click', () => void change(signOut))
+  // A real app first shows its sign-in form. It must not sign the user out, because the cause may be a dead network.
+  byId('sign-in-again', HTMLButtonElement).addEventListener('click', () => wakeClients())
   const change = async (action: () => Promise<void>): Promise<void> => {
     await action()
     await onChange()

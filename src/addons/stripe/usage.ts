@@ -59,6 +59,7 @@ const MAX_DIGITS = 15
  * })
  * billing.start()
  * const usage = { meter: 'exports', quantity: 1, customer: 'cus_1', occurredAt: job.endedAt }
+ * // `job` is your own record, not the queue's.
  * await billing.recordUsage(usage, { operationId: `export:${job.id}`, background: true })
  */
 export function stripeUsage(options: StripeUsageOptions = {}): Dialect {

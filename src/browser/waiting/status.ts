@@ -8,7 +8,8 @@ import type { JournalEntry } from '../../core/model/entry.ts'
  *
  * - `saved`: delivery continues. The write may have arrived already.
  * - `needs-sign-in`: replaces every `saved` once any write has found no credentials or those of another user, or was
- *   unauthorized twice in a row. That lasts until a write succeeds.
+ *   unauthorized twice in a row. That lasts until a write succeeds. A token refresh also fails on a dead network, so
+ *   never sign the user out for it.
  * - `accepted`: the server has the write, and is completing it.
  * - `stuck`: delivery has ended with an alert, and the write is listed until that alert ends. Or delivery continues,
  *   but the server has rejected a retry while an earlier attempt may have succeeded (`refused-unproven`).

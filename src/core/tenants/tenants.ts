@@ -85,6 +85,7 @@ export interface Tenants {
  * })
  * tenants.start()
  * const usage = { meter: 'exports', quantity: 1, occurredAt: job.endedAt }
+ * // `job` is your own record, not the queue's.
  * await tenants.client('org_42').recordUsage(usage, { operationId: `export:${job.id}`, background: true })
  */
 export function createTenants(options: TenantsOptions): Tenants {
