@@ -3,7 +3,7 @@ import { memoryJournal } from 'billonce'
 import { findAlerts } from 'billonce/admin'
 import type { Order, StripePayments } from 'billonce/stripe'
 import { savedFailure } from 'billonce/testing'
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import { hasReleases } from '../../../support/releases.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
@@ -82,9 +82,11 @@ test.for<[string, Partial<Order>]>([
 ])('another %s gets a new key at once', async ([what, change]) => {
   const { shop, card, getRevision } = await setUp()
   shop.orders.set(ID, { ...chairs, ...change })
+  const replace = vi.spyOn(shop.journal, 'replace')
 
   await runJob(shop, what === 'card' ? saveCard(shop, VISA) : card)
   expect(await getRevision()).toBe(14)
+  expect(replace.mock.calls.filter(([entry]) => entry.revision === 13)).toEqual([])
 })
 
 test.for([
@@ -113,6 +115,37 @@ test.for(['before create', 'after create', 'after confirm'] as const)(
     expectPaidOnce()
   },
 )
+
+test('stores the attempt in the write that reopens the draft', async () => {
+  const { shop, card } = await setUp()
+  const replace = vi.spyOn(shop.journal, 'replace')
+
+  await runJob(shop, card)
+  expect(replace.mock.calls[0]).toMatchObject([{ revision: 13, state: 'pending', attempts: [{ result: 'not-sent' }] }])
+})
+
+test.for([
+  ['has got a 500', savedFailure(500, { kind: 'create' }), () => {}],
+  ['still owes onFailed', rejectParam('customer'), () => Promise.reject(new Error('The mail server is down.'))],
+] as const)('does not reuse a key under which resume %s', async ([, fault, onFailed]) => {
+  const { shop, card, getRevision } = await setUp()
+  // The key of the 20th revision lasts eight minutes.
+  for (let revision = 14; revision < 20; revision += 1) await runJob(shop, saveCard(shop, VISA))
+  await runJob(shop, card)
+  await runDyingJob(shop, card, 'before create')
+
+  const worker = shop.newBackend({ onFailed })
+  shop.stripe.faults.clear()
+  shop.stripe.faults.add(fault)
+  await pass(2 * MINUTE_MS)
+  await settled(worker.resume())
+  expect(await getRevision()).toBe(20)
+
+  const { key } = (await entryOf(shop))!
+  const sentBefore = shop.stripe.ledger.requests.length
+  await runJob(shop, card, worker)
+  expect(shop.stripe.ledger.requests.slice(sentBefore).filter((request) => request.key === key)).toEqual([])
+})
 
 test('a run under an old key raises no alert while it is in flight', async () => {
   const { shop, card, getRevision } = await setUp()
