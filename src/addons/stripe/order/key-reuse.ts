@@ -11,7 +11,7 @@ import { findSavedCard } from './card.ts'
 import type { CheckedOrder } from './input.ts'
 import { createDraft } from './new-revision.ts'
 import type { Situation } from './situation.ts'
-import { digest, hasTerms, isIn } from './state.ts'
+import { digest, hasTerms } from './state.ts'
 import type { Revision } from './state.ts'
 
 /** Up to this revision, every repeat gets a new key, so a fault that is fixed soon delays nothing. */
@@ -28,7 +28,7 @@ export function allowKeyReuse(draft: Revision): Revision {
 /** The latest revision as a draft again, if its key may still be used, and the order gives exactly the same request. */
 export function reopenUnchanged(situation: Situation, { terms, params }: CheckedOrder): Revision | undefined {
   const latest = situation.revisions.at(-1)
-  if (!isIn(latest, 'ended') || latest.state.reason !== 'not-created') return undefined
+  if (latest?.requestDigest === undefined) return undefined
 
   const { entry, tries, failures } = latest
   const owesResult = tries.length + failures.length > 0

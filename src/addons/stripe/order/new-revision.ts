@@ -164,6 +164,7 @@ export function withIntent(revision: Revision, intent: Intent, account: string |
     expiredByMs: undefined,
     tries: isSame ? revision.tries : revision.tries.map((cardTry) => ({ ...cardTry, savedCard: undefined })),
     tryLog: undefined,
+    requestDigest: undefined,
     hasOrderMetadata: intent.order !== '',
   }
 }

@@ -275,9 +275,14 @@ function fetchSessionOfIntent(
  * webhook for a create request often arrives before the response, and a 500 can leave behind a PaymentIntent that we
  * will never confirm.
  */
-function isUnneeded({ intent, current, slot, isSettled }: Adoption, { request, stripe }: Situation): boolean {
+function isUnneeded(
+  { intent, current, slot, isSettled }: Adoption,
+  { request, revisions, stripe }: Situation,
+): boolean {
   const isCreateEvent = request.kind === 'webhook' && !stripe.found && isIn(slot, 'draft')
-  const isSlotTaken = slot !== undefined && !isIn(slot, 'draft', 'overruled')
+  // A backup can hold a rejected draft whose key was reused afterwards, and whose debit has failed since.
+  const mayBeReused = slot?.requestDigest !== undefined && slot === revisions.at(-1)
+  const isSlotTaken = slot !== undefined && !isIn(slot, 'draft', 'overruled') && !mayBeReused
   return classify(current ?? intent) === 'idle' && (isSettled || isCreateEvent || isSlotTaken)
 }
 

@@ -7,17 +7,31 @@ import { expect, test, vi } from 'vitest'
 import { hasReleases } from '../../../support/releases.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
+import { backUp, restore } from '../simulation/database.ts'
 import { loadPayments } from '../simulation/releases.ts'
-import { expiredKey, ID, MINUTE_MS, runCron, runDyingJob, runJob, saveCard, stripeError, VISA } from './actions.ts'
+import {
+  DAY_MS,
+  DEBIT,
+  expiredKey,
+  ID,
+  lastIntent,
+  MINUTE_MS,
+  runCron,
+  runDyingJob,
+  runJob,
+  saveCard,
+  stripeError,
+  VISA,
+} from './actions.ts'
 
 virtualTime()
 
 const rejectParam = (param: string) => stripeError(400, { code: 'resource_missing', param }, { kind: 'create' })
 
 /** Repeats the job until its latest revision, the 13th, is the first whose key may be used again. */
-async function setUp(fault = rejectParam('customer')) {
+async function setUp(fault = rejectParam('customer'), method = VISA) {
   const shop = openShop({ stripe: { faults: [fault] } })
-  const card = saveCard(shop, VISA)
+  const card = saveCard(shop, method)
   const getRevision = async (): Promise<number | undefined> => (await entryOf(shop))?.revision
 
   for (let run = 1; run <= 13; run += 1) {
@@ -154,6 +168,21 @@ test('a run under an old key raises no alert while it is in flight', async () =>
 
   expect(await getRevision()).toBe(13)
   expect(await settled(findAlerts(shop.journal, { olderThanMs: 30_000 }))).toEqual([])
+})
+
+test('restore reports a debit that has failed under a key which the backup has as rejected', async () => {
+  const { shop, card } = await setUp(rejectParam('customer'), DEBIT)
+  const [backup, since] = [await backUp(shop.journal), new Date()]
+  shop.stripe.faults.clear()
+  expect(await runJob(shop, card)).toMatchObject({ status: 'processing' })
+  await pass(3 * DAY_MS)
+  shop.stripe.settle(lastIntent(shop), 'failed')
+
+  const journal = await restore(backup)
+  await settled(shop.newBackend({ journal }).restore({ since }))
+  await runCron(shop, journal)
+
+  expect(shop.failed).toHaveLength(1)
 })
 
 test.skipIf(!hasReleases())('does not reuse a key that 0.13.0 has used', { tags: 'full' }, async () => {
