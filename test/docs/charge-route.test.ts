@@ -38,7 +38,9 @@ async function setUp({ lostResponses = 0, changes = {}, options = {} } = {}) {
 
   const journal = memoryJournal()
   const shipped: string[] = []
+  const nextRevisions: number[] = []
   const scope = {
+    askForAnotherCard: (_id: string, revision: number) => nextRevisions.push(revision),
     createBillingClient: createKillable(journal, fetch).createBillingClient,
     apiDialect: (printed: Parameters<typeof apiDialect>[0]) => apiDialect({ ...printed, ...options }),
     shipOrder: (id: string) => shipped.push(id),
@@ -52,7 +54,7 @@ async function setUp({ lostResponses = 0, changes = {}, options = {} } = {}) {
     expect(payments.filter(({ state }) => state === 'paid')).toMatchObject([{ order: 'order-991', total: 19.99 }])
     expect(shipped).toEqual(['order-991'])
   }
-  return { journal, payments, shipped, pay, expectPaidOnce }
+  return { nextRevisions, journal, payments, shipped, pay, expectPaidOnce }
 }
 
 test.for([0, 1])('ships a paid order once, after %i lost responses', async (lostResponses) => {
@@ -81,7 +83,7 @@ test('takes no other card without the two options', async () => {
 })
 
 test.for(['paid', 'declined'])('polls a pending payment until it is %s', async (state) => {
-  const { pay, payments, shipped, expectPaidOnce } = await setUp()
+  const { pay, payments, shipped, nextRevisions, expectPaidOnce } = await setUp()
   expect(await pay('pending')).toMatchObject({ status: 'accepted' })
   await pass(HOUR_MS)
   await expect(pay('paid', 2)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
@@ -89,7 +91,9 @@ test.for(['paid', 'declined'])('polls a pending payment until it is %s', async (
 
   payments[0]!.state = state
   await pass(HOUR_MS)
-  if (state === 'declined') await pay('paid', 2)
+  expect(nextRevisions).toEqual(state === 'declined' ? [2] : [])
+
+  if (state === 'declined') await pay('paid', nextRevisions[0])
   expectPaidOnce()
 })
 
