@@ -183,7 +183,7 @@ describe('close()', () => {
 })
 
 describe('unhandled rejections', () => {
-  test('reports background failures of server and journal only as events', async () => {
+  test('reports background failures of server and journal as events, and logs only the journal’s outage', async () => {
     const logged = ['log', 'warn', 'error'].map((name) => vi.spyOn(console, name as 'log'))
     let isFailing = false
     const events: string[] = []
@@ -211,7 +211,7 @@ describe('unhandled rejections', () => {
     })
     expect(unhandled).toEqual([])
     expect(events).toContain('storage-fault')
-    for (const spy of logged) expect(spy).not.toHaveBeenCalled()
+    expect(logged.flatMap((spy) => spy.mock.calls)).toEqual([[expect.stringContaining('cannot read its journal')]])
     vi.restoreAllMocks()
   })
 
