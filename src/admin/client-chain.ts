@@ -12,9 +12,7 @@ export function createClientChain(): (client: BillingClient) => BillingClient {
   const previous = new Map<string, ClientInternals['resuming']>()
   return (client) => {
     const { settings, resuming } = getInternals(client)
-    const before = previous.get(settings.endpoint) ?? resuming
-    resuming.throttle.successBeganAtMs = before.throttle.successBeganAtMs
-    resuming.sharedBrake = before.createBrake()
+    resuming.continueAfter(previous.get(settings.endpoint) ?? resuming)
     previous.set(settings.endpoint, resuming)
     return client
   }

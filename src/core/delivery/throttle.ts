@@ -70,7 +70,7 @@ export class Throttle implements ServerHealth {
   succeededAtMs: number = -Infinity
   /** When the latest attempt that succeeded began, in wall time. */
   successBeganAtMs: number = -Infinity
-  /** The entry of that attempt. It tells a later pass one customer whom the server does not always reject. */
+  /** The entry of this client's last success. A later pass learns from it that the server accepts this customer. */
   lastServed: JournalEntry | undefined
   steadySinceMs = 0
   #changedAtMs = 0
@@ -166,13 +166,17 @@ export class Throttle implements ServerHealth {
     this[lane].inFlight -= 1
   }
 
-  /** @param beganAtMs when the attempt began, in wall time */
-  recordSuccess(beganAtMs: number): void {
+  /**
+   * @param beganAtMs when the attempt began, in wall time
+   * @param entry omitted if another client made the attempt
+   */
+  recordSuccess(beganAtMs: number, entry?: JournalEntry): void {
     const nowMs = this.#runtime.nowMs()
     if (this.first.serialLeft > 0 || nowMs - this.succeededAtMs > MINUTE_MS) this.steadySinceMs = nowMs
     this.#changedAtMs = nowMs
     this.succeededAtMs = nowMs
     this.successBeganAtMs = beganAtMs
+    if (entry) this.lastServed = entry
 
     const chance = this.#runtime.random()
     for (const state of [this.first, this.retry]) {

@@ -4,7 +4,6 @@
  */
 import type { BillingClient, CloseOptions } from '../client/api.ts'
 import { assembleClient } from '../client/client.ts'
-import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
 import { Events } from '../events.ts'
 import type { BillingEvent } from '../events.ts'
@@ -72,13 +71,9 @@ export class ScopeClients {
       place,
       closing: closing.signal,
     })
-    const client = assembleClient(settings, closing, {
-      journal,
-      receiver: new ScopeReceiver(root.receiver, closing.signal),
-      warnings: root.warnings,
-    })
+    const parts = { journal, receiver: new ScopeReceiver(root.receiver, closing.signal), warnings: root.warnings }
+    const client = assembleClient(settings, closing, parts, this.#gate.forScope(scope))
 
-    getInternals(client).background.stops.shared = this.#gate.forScope(scope)
     client.subscribe((event) => {
       this.#gate.observe(event, scope)
       if (event.type === 'attempt-ended' && event.result === 'succeeded')

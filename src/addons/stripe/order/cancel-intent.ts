@@ -49,7 +49,7 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
   const attempt = situation.stripe.cancels.get(state.intentId)
   const intent = situation.stripe.intents.get(state.intentId)
 
-  // Only an open session can be expired, so retrieve one first whose time is up.
+  // Only an open session can be expired, so if its time is up, retrieve it first.
   const isOver = intent?.session
     ? intent.session.status !== 'open'
     : !intent && revision.session && situation.nowMs > getExpiresAtMs(revision)
@@ -78,13 +78,13 @@ export function cancelIntent(revision: RevisionIn<'open'>, situation: Situation)
 
   const advice = `${error} If it belongs to a Checkout Session that your own code created, expire that session.`
   if (answer.status !== 'requires-action') return finish(situation, { status: 'refused', code: 'not-possible' }, advice)
-  // The customer can still complete 3-D Secure, so this is no "no".
+  // The customer can still complete 3-D Secure, so we must not report the order as unpaid.
   return finish(situation, 'card' in situation.request ? answer : { status: 'checking' }, advice)
 }
 
 /**
- * Cancels what the customer could still complete while another payment of the order is under way. Adopting that payment
- * has tried to, but must not wait for it.
+ * Cancels what the customer could still complete while another payment of the order is under way. adopt.ts sends one
+ * cancel request when it finds that payment, but stores the payment even if the request fails. So this tries again.
  */
 export function cancelCompeting(situation: Situation): Step | undefined {
   const { request, revisions, stripe, nowMs } = situation
@@ -93,7 +93,8 @@ export function cancelCompeting(situation: Situation): Step | undefined {
   const competing = payable.find((revision) => !isMerchantCreated(revision))
   if (!competing || (request.kind === 'cancel' && request.force)) return undefined
   if (!findPaid(revisions)) return live.length > 1 ? cancelIntent(competing, situation) : undefined
-  // The caller of a paid order does not wait. A write makes the revision due, so the background work cancels it soon.
+
+  // The order is paid, so do not delay the answer. Updating the revision makes it due, and `resume` then cancels it.
   const isLeftOver = request.kind !== 'resume' && stripe.cancels.has(competing.state.intentId)
   return isLeftOver && (competing.lastTryAtMs ?? 0) < nowMs - MINUTE_MS
     ? update({ ...competing, lastTryAtMs: nowMs })

@@ -13,7 +13,7 @@ import { chooseLane, getLane } from './lanes.ts'
 import { getNextPollMs, MIN_POLL_INTERVAL_MS, POLL_INTERVAL_MS } from './poll.ts'
 import { SendQueue } from './send-queue.ts'
 import type { QueueItem } from './send-queue.ts'
-import { StopStreak } from './stop-streak.ts'
+import type { StopStreak } from './stop-streak.ts'
 
 /** Background delivery makes one attempt at a time per entry, without a deadline. */
 const ONE_ATTEMPT: WaitBudget = { attempts: 1, deadlineAtMs: Infinity, by: 'background' }
@@ -29,7 +29,6 @@ interface SenderListener {
 }
 
 export class Sender {
-  readonly stops: StopStreak
   readonly credentials: CredentialsWait
   #queue = new SendQueue()
   /** The attempts in flight, by idempotency key. */
@@ -39,18 +38,25 @@ export class Sender {
   readonly #context: DeliveryContext
   readonly #deliveries: DeliveryRegistry
   readonly #activity: Activity
+  readonly #stops: StopStreak
   readonly #listener: SenderListener
   readonly #feedback: Feedback
 
-  constructor(context: DeliveryContext, deliveries: DeliveryRegistry, activity: Activity, listener: SenderListener) {
+  constructor(
+    context: DeliveryContext,
+    deliveries: DeliveryRegistry,
+    activity: Activity,
+    stops: StopStreak,
+    listener: SenderListener,
+  ) {
     this.#context = context
     this.#deliveries = deliveries
     this.#activity = activity
+    this.#stops = stops
     this.#listener = listener
 
-    this.stops = new StopStreak(context.throttle, context.receiver.runtime)
     this.credentials = new CredentialsWait(context.journal.clock)
-    this.#feedback = new Feedback(context.throttle, this.stops, deliveries.pause)
+    this.#feedback = new Feedback(context.throttle, this.#stops, deliveries.pause)
   }
 
   /** Do not keep it across an `await`, because `clearQueue` replaces it. */
@@ -104,7 +110,7 @@ export class Sender {
       entry.attemptsBegun === 0 &&
       entry.nextAttemptAtMs <= clock.nowMs() &&
       !throttle.isSlow('first') &&
-      throttle.getWaitMs('first') + this.stops.waitMs === 0
+      throttle.getWaitMs('first') + this.#stops.waitMs === 0
     if (!canSend) return false
 
     this.#deliveries.pause.reset()
@@ -123,9 +129,10 @@ export class Sender {
     const queue = this.#queue
     const nowMs = journal.clock.nowMs()
 
-    // Only errors are free. Writes that hang must not go before one that has just failed by chance.
+    // While retries get error responses, writes that have just failed go last, because one more error of an older write
+    // does not lengthen the backoff (`isFreeRetry`). A timeout does, so then they must not wait behind writes that hang.
     if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, retry.failure === 'error' ? throttle.changedAtMs : Infinity)
-    if (this.stops.isWary) this.stops.updateWariness(queue.has('first'))
+    if (this.#stops.isWary) this.#stops.updateWariness(queue.has('first'))
     this.credentials.endIfResponded(this.#deliveries.pause.responses)
 
     for (;;) {
@@ -142,25 +149,26 @@ export class Sender {
       if (lane === 'wait') return Math.min(firstWaitMs, retryWaitMs)
       this.#lastLane = lane
 
-      // In a backoff or after a timeout, a write unlike the failed ones goes next, in case only one route or customer is
-      // broken. Of those it is the newest, because older ones may be as bad as the failed ones.
+      // In a backoff or after a timeout, only one route or customer may be broken. So send a write of another kind or
+      // customer next. Take the newest, because older writes may share the fault of those that have failed.
       const isWary =
-        lane === 'first' && (this.stops.isWary || throttle.isSerial('first') || first.failure === 'timeout')
-      this.#begin(isWary ? queue.takeBest(this.stops.getSuspicion) : queue.take(lane, nowMs), 'due')
+        lane === 'first' && (this.#stops.isWary || throttle.isSerial('first') || first.failure === 'timeout')
+      this.#begin(isWary ? queue.takeBest(this.#stops.getSuspicion) : queue.take(lane, nowMs), 'due')
     }
   }
 
-  /** The longest wait of the mechanisms that can hold a lane back. `sendNew` and `sendUrgent` do not ask here. */
+  /** The longest wait of the mechanisms that can hold a lane back. Only `sendDue` obeys all of them. */
   #getWaitMs(queue: SendQueue, lane: Lane): number {
     if (!this.#activity.isActive || !queue.has(lane)) return Infinity
 
     const { throttle } = this.#context
-    return Math.max(throttle.getWaitMs(lane), this.stops.waitMs, this.credentials.getWaitMs(this.#inFlight.size))
+    return Math.max(throttle.getWaitMs(lane), this.#stops.waitMs, this.credentials.getWaitMs(this.#inFlight.size))
   }
 
   /**
-   * Sends the entries that are about to expire, in spite of the throttle. If the server responds to the first, all
-   * follow. Otherwise only those with a `sendBeforeMs` do. Entries that have expired are ended, without a request.
+   * Sends the entries that are about to expire, in spite of the throttle. The first one tests the server. If it gets a
+   * response, all the others are sent, and otherwise only those with a `sendBeforeMs`. Entries that have already expired
+   * are ended without a request.
    */
   async sendUrgent(): Promise<void> {
     const { journal, throttle } = this.#context
@@ -196,7 +204,7 @@ export class Sender {
     const known = throttle.isSlow(lane) ? undefined : item.entry
 
     throttle.begin(lane)
-    this.stops.shared?.recordAttempt()
+    this.#stops.recordAttempt()
     const attempt = this.#attempt(item, known, cause).then(() => {
       throttle.end(lane)
       this.#inFlight.delete(item.key)

@@ -27,17 +27,18 @@ export interface SharedPause {
 }
 
 export class StopStreak {
-  shared: SharedPause | undefined
+  readonly #shared: SharedPause | undefined
   readonly #throttle: Throttle
   readonly #runtime: Runtime
   /** When the attempts of the latest stops began, in wall time. */
   #stopsAtMs: number[] = []
   #suspects: Origin[] = []
-  /** `untilMs` is monotonic. `succeededAtMs` is the last success before the pause, and any other ends it. */
+  /** `untilMs` is monotonic. `succeededAtMs` is the time of the last success, so a new success ends the pause. */
   #pause: { readonly untilMs: number; readonly succeededAtMs: number } | undefined
   #isWary = false
 
-  constructor(throttle: Throttle, runtime: Runtime) {
+  constructor(throttle: Throttle, runtime: Runtime, shared: SharedPause | undefined) {
+    this.#shared = shared
     this.#throttle = throttle
     this.#runtime = runtime
   }
@@ -45,7 +46,7 @@ export class StopStreak {
   /** How long until the next write may be sent. */
   get waitMs(): number {
     const untilMs = this.#pause?.succeededAtMs === this.#throttle.succeededAtMs ? this.#pause.untilMs : 0
-    return Math.max(untilMs - this.#runtime.monotonicMs(), this.shared?.getWaitMs() ?? 0)
+    return Math.max(untilMs - this.#runtime.monotonicMs(), this.#shared?.getWaitMs() ?? 0)
   }
 
   /**
@@ -67,6 +68,10 @@ export class StopStreak {
   readonly getSuspicion = ({ kind, customer }: Origin): number =>
     Number(this.#suspects.some((one) => one.kind === kind)) +
     Number(this.#suspects.some((one) => one.kind === kind && one.customer === customer))
+
+  recordAttempt(): void {
+    this.#shared?.recordAttempt()
+  }
 
   /** Takes note of a write that has stopped, or whose first attempt has failed. */
   addSuspect(origin: Origin): void {
