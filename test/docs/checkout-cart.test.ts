@@ -393,7 +393,7 @@ describe('a session that is open during the upgrade', () => {
 
     // The old recipe's `settleCart` is the one that card tokens still use.
     const step = await runBlock<{ handlers: object; closeOldCart(id: string): Promise<boolean> }>(
-      [PAGE, 'docs/upgrading.md'],
+      [PAGE, 'docs/upgrading-older.md'],
       ['function settleCart', 'function closeOldCart'],
       { ...shop.block, pool, findOldCart },
       '{ closeOldCart, handlers: { order: findAnyOrder, charge: settleAnyCharge } }',
