@@ -18,6 +18,7 @@ export const RELEASES = {
   '0.11.0': 'dcef73df',
   '0.12.0': '78d5217e',
   '0.13.0': 'e2d0adc2',
+  '0.14.0': 'f54c7563',
 }
 export type Release = keyof typeof RELEASES
 export const ALL_RELEASES = Object.keys(RELEASES) as Release[]

@@ -261,7 +261,7 @@ describe('at a server', () => {
 
     const lines: string[] = []
     const console = { log: (...parts: string[]) => lines.push(parts.join(' ')) }
-    await settled(runBlock('docs/upgrading.md', 'status|state', { billing, console, listEntries }, 'undefined'))
+    await settled(runBlock('docs/upgrading-older.md', 'status|state', { billing, console, listEntries }, 'undefined'))
     expect(lines).toEqual(['{"payment_status":"failed"} order-1'])
   })
 
