@@ -36,14 +36,16 @@ function setUp(
   return { stripe, billing }
 }
 
-const at = new Date('2026-12-17T10:00:00.900Z')
+// Stripe accepts an event for only 35 days, so a fixed date would age.
+const yesterdaySeconds = Math.floor((Date.now() - DAY_MS) / 1000)
+const at = new Date(yesterdaySeconds * 1000 + 900)
 test.each<[string, UsageParams, Omit<Stripe.Billing.MeterEventCreateParams, 'event_name'>]>([
   ['an integer quantity', used, { payload: { stripe_customer_id: 'cus_1', value: '1' } }],
   ['a decimal quantity', { ...used, quantity: '0.25' }, { payload: { stripe_customer_id: 'cus_1', value: '0.25' } }],
   [
     'a timestamp and metadata',
     { ...used, occurredAt: at, metadata: { model: "it's (a) *new* one" } },
-    { payload: { model: "it's (a) *new* one", stripe_customer_id: 'cus_1', value: '1' }, timestamp: 1_797_501_600 },
+    { payload: { model: "it's (a) *new* one", stripe_customer_id: 'cus_1', value: '1' }, timestamp: yesterdaySeconds },
   ],
 ])('sends %s exactly like the Stripe SDK', async (_, params, official) => {
   const { stripe, billing } = setUp()
