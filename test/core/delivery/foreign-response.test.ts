@@ -271,7 +271,9 @@ describe('a plain no', () => {
     const outcome = await setUpServer().charge([200, { ok: false }], {
       dialect: apiDialect({ name: 'own', key: 'none', writes }),
     })
-    expect(outcome).toMatchObject({ hint: 'The receipt differs from the request in amount.' })
+    expect(outcome).toMatchObject({
+      hint: 'The receipt differs from the request in amount. Amounts are compared in minor units, such as cents.',
+    })
   })
 
   test('a look-up settles the charge only once it is paid', async () => {

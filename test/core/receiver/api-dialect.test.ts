@@ -163,7 +163,8 @@ describe('responses', () => {
   })
 
   test.each([{ amount: 45 }, { currency: 'usd' }])('compares %o with the request', async (fields) => {
-    const hint = `The receipt differs from the request in ${Object.keys(fields).join()}.`
+    const unit = 'amount' in fields ? ' Amounts are compared in minor units, such as cents.' : ''
+    const hint = `The receipt differs from the request in ${Object.keys(fields).join()}.${unit}`
     expect(await chargeWith(() => ({ status: 'succeeded', ...fields }), [200])).toMatchObject({
       status: 'unknown',
       hint,

@@ -12,7 +12,10 @@ virtualTime()
 const order = { operationId: 'order-1' }
 
 test.each([
-  [{ amount: 1 }, 'The receipt differs from the request in amount.'],
+  [
+    { amount: 1 },
+    'The receipt differs from the request in amount. Amounts are compared in minor units, such as cents.',
+  ],
   [{ currency: 'usd', customer: 'cus_2' }, 'The receipt differs from the request in currency, customer.'],
   [{ status: 'DECLINED' }, 'The receipt has the status "DECLINED".'],
   [{ status: 'authorized' }, 'The receipt has the status "authorized".'],
