@@ -185,7 +185,10 @@ export type RevisionRefusal =
   | 'too-soon'
   /** An earlier revision was canceled. */
   | 'earlier-revision-canceled'
-  /** There is no rejected revision to retry, or the rejected one has conflicting results or its body was pruned. */
+  /**
+   * There is no rejected revision to retry, or the rejected one has conflicting results or its body was pruned. Or
+   * `tryAgain` has reached its limit of 100 revisions.
+   */
   | 'nothing-to-retry'
 
 export interface RevisionRefusedDetails extends BillingErrorDetails {

@@ -3,7 +3,7 @@
  * have taken effect is always `unknown`, never `rejected` or `deferred`.
  */
 import { describeOperation, NotSucceededError, UnreachableError } from '../errors.ts'
-import { CONFIRM_REJECTION, explainUnsent } from './advice.ts'
+import { CONFIRM_REJECTION, explainUnsent, isClearRejection, TRY_AGAIN } from './advice.ts'
 import { findUnprovenRejectionCode, isDeliverable } from './entry.ts'
 import type { Contradiction, JournalEntry, PendingReason, SendingReason, UnknownReason } from './entry.ts'
 import { isJsonObject } from './json.ts'
@@ -20,7 +20,7 @@ export interface OutcomeBase {
   readonly kind: string
   /** The `operationId` that you passed. */
   readonly operationId: string
-  /** The revision that this outcome is about, from 1. {@link Rejected} says when to pass `revision + 1`. */
+  /** The revision that this outcome is about, from 1. Each try after a rejection gets the next one. */
   readonly revision: number
   /** Attempts begun so far for this revision, by all calls, tabs and processes. */
   readonly attempts: number
@@ -67,9 +67,8 @@ export interface Accepted<R extends Receipt = Receipt> extends OutcomeBase {
 }
 
 /**
- * The server rejected the operation, and it had no effect. To try again, pass the next `revision`. If
- * `rejection.behindKey` is `false`, as after most 400s, first check that no other device billed it, and record
- * "not applied" with `recordEvidence`.
+ * The server rejected the operation, and it had no effect. For another card, a corrected field or the same job after a
+ * top-up, check that your own data shows it as unpaid, and call again with `tryAgain: true`.
  */
 export interface Rejected extends OutcomeBase {
   /** `rejected`: the server said no, and the operation had no effect. */
@@ -343,7 +342,7 @@ const STATUS_MESSAGES = {
 }
 
 function describeStatus(outcome: Exclude<Outcome, Succeeded> | Queued): string {
-  if ('rejection' in outcome) return `was rejected. ${adviseOnRejection(outcome.rejection)}`
+  if ('rejection' in outcome) return `was rejected. ${adviseOnRejection(outcome)}`
   if (outcome.status !== 'unknown') return STATUS_MESSAGES[outcome.status]
   if (outcome.reason === 'may-predate-journal') return 'may have been billed from an earlier journal.'
 
@@ -354,8 +353,14 @@ function describeStatus(outcome: Exclude<Outcome, Succeeded> | Queued): string {
   return `may have taken effect; this is not a failure. Delivery ${delivery}.`
 }
 
-function adviseOnRejection({ behindKey, kind, ofOneTry, status }: Rejection): string {
-  const nextRevision = behindKey || ofOneTry ? 'pass the next revision' : CONFIRM_REJECTION
+function adviseOnRejection({ kind: writeKind, rejection }: Rejected): string {
+  const { behindKey, kind, ofOneTry, status } = rejection
+
+  let nextRevision = CONFIRM_REJECTION
+  if (ofOneTry) nextRevision = 'pass the next revision'
+  else if (behindKey) nextRevision = TRY_AGAIN
+  else if (isClearRejection(writeKind, rejection))
+    nextRevision = `${TRY_AGAIN}. In a browser or Deno, ${CONFIRM_REJECTION}`
 
   // Evidence often comes after the key window, when a call with the old event time is no longer sent.
   if (kind === 'not-applied' && !ofOneTry) return `To resend it, call retryOperation. To change it, ${nextRevision}.`

@@ -15,6 +15,7 @@ import type { Connection } from 'mongoose'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { chairs, openShop, order } from '../../addons/stripe/shop.ts'
 import { billonce, jsonLines, temporaryFolder } from '../../cli/cli.ts'
+import { expectNextCardPaysOnce } from '../../core/try-again/next-card.ts'
 import { repositoryRoot } from '../../support/bundle.ts'
 import { installPackage } from '../../support/installed-package.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
@@ -53,6 +54,12 @@ for (const version of ['mongoose', 'mongoose-5']) {
       }
       expect(receiver.ledger.effects).toHaveLength(3)
       expect(handled).toEqual(['charge', 'usage', 'credits'])
+    })
+
+    test('with tryAgain, the next card pays once', async () => {
+      const connection = connect(version)
+
+      await expectNextCardPaysOnce(() => mongoJournal(connection))
     })
 
     test('a checkout on two servers creates one payment, and ships once', async () => {

@@ -127,9 +127,9 @@ describe('changed parameters', () => {
     },
   )
 
-  test('suggests the next revision if the entry is rejected, and another operationId otherwise', () => {
+  test('suggests tryAgain if the entry is rejected, and another operationId otherwise', () => {
     const want = wanted({ fingerprint: { amount: 'x' } })
-    expect(conflictOf([rejected(1)], want).message).toContain('revision')
+    expect(conflictOf([rejected(1)], want).message).toContain('tryAgain')
     expect(conflictOf([entry(1, [])], want).message).toContain('operationId')
   })
 
