@@ -21,7 +21,10 @@ type BusinessEvent =
       readonly amountMinor: number
       readonly currency: string
       readonly card: string
-      /** Stored with the invoice, and incremented when the customer enters another card after a decline. */
+      /**
+       * Stored with the invoice, and incremented when the customer enters another card after a decline. With `tryAgain`
+       * instead, later runs would send the declined card again.
+       */
       readonly tries: number
     }
   | {
