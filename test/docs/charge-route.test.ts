@@ -38,23 +38,23 @@ async function setUp({ lostResponses = 0, changes = {}, options = {} } = {}) {
 
   const journal = memoryJournal()
   const shipped: string[] = []
-  const nextRevisions: number[] = []
+  const askedForCard: string[] = []
   const scope = {
-    askForAnotherCard: (_id: string, revision: number) => nextRevisions.push(revision),
+    askForAnotherCard: (id: string) => askedForCard.push(id),
     createBillingClient: createKillable(journal, fetch).createBillingClient,
     apiDialect: (printed: Parameters<typeof apiDialect>[0]) => apiDialect({ ...printed, ...options }),
     shipOrder: (id: string) => shipped.push(id),
     process: { env: { BILLING_TOKEN: 'token' } },
   }
-  type PayOrder = (order: object, card: string, revision?: number) => Promise<Outcome>
+  type PayOrder = (order: object, card: string) => Promise<Outcome>
   const payOrder = await runBlock<PayOrder>('docs/your-own-api.md', 'payOrder', scope, 'payOrder')
 
-  const pay = (card: string, revision?: number) => settled(payOrder({ id: 'order-991', amount: 1999 }, card, revision))
+  const pay = (card: string, paid = false) => settled(payOrder({ id: 'order-991', amount: 1999, paid }, card))
   const expectPaidOnce = (): void => {
     expect(payments.filter(({ state }) => state === 'paid')).toMatchObject([{ order: 'order-991', total: 19.99 }])
     expect(shipped).toEqual(['order-991'])
   }
-  return { nextRevisions, journal, payments, shipped, pay, expectPaidOnce }
+  return { askedForCard, journal, payments, shipped, pay, expectPaidOnce }
 }
 
 test.for([0, 1])('ships a paid order once, after %i lost responses', async (lostResponses) => {
@@ -70,30 +70,42 @@ test.for([0, 1])('takes another card after a decline and %i lost responses', asy
   const declined = await pay('declined')
   expect([declined, shipped]).toMatchObject([{ status: 'rejected', rejection: { code: 'insufficient_funds' } }, []])
 
-  expect(await pay('paid', declined.revision + 1)).toMatchObject({ status: 'succeeded' })
+  expect(await pay('paid')).toMatchObject({ status: 'succeeded' })
   expectPaidOnce()
 })
 
-test('takes no other card without the two options', async () => {
-  const { pay, payments } = await setUp({ options: { checksKeyFirst: false, keepsRejections: false } })
-  await pay('declined')
+test.for([
+  [0, 'succeeded', ['declined', 'paid']],
+  [1, 'unknown', ['declined']],
+] as const)(
+  'without the two options, another card after %i lost responses is %s',
+  async ([lostResponses, status, states]) => {
+    const { pay, payments } = await setUp({ lostResponses, options: { checksKeyFirst: false, keepsRejections: false } })
+    await pay('declined')
 
-  await expect(pay('paid', 2)).rejects.toMatchObject({ name: 'RevisionRefusedError', reason: 'unrecorded-refusal' })
-  expect(payments).toHaveLength(1)
+    expect(await pay('paid')).toMatchObject({ status })
+    expect(payments.map(({ state }) => state)).toEqual(states)
+  },
+)
+
+test('sends nothing for an order that is already paid', async () => {
+  const { pay, payments } = await setUp()
+
+  expect([await pay('paid', true), payments]).toEqual([{ status: 'succeeded' }, []])
 })
 
 test.for(['paid', 'declined'])('polls a pending payment until it is %s', async (state) => {
-  const { pay, payments, shipped, nextRevisions, expectPaidOnce } = await setUp()
+  const { pay, payments, shipped, askedForCard, expectPaidOnce } = await setUp()
   expect(await pay('pending')).toMatchObject({ status: 'accepted' })
   await pass(HOUR_MS)
-  await expect(pay('paid', 2)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
+  expect(await pay('paid')).toMatchObject({ status: 'accepted' })
   expect(shipped).toEqual([])
 
   payments[0]!.state = state
   await pass(HOUR_MS)
-  expect(nextRevisions).toEqual(state === 'declined' ? [2] : [])
+  expect(askedForCard).toEqual(state === 'declined' ? ['order-991'] : [])
 
-  if (state === 'declined') await pay('paid', nextRevisions[0])
+  if (state === 'declined') await pay('paid')
   expectPaidOnce()
 })
 
