@@ -159,6 +159,12 @@ test('no other file of the scheduler imports from background/ or pass/', () => {
   expect(findViolations(['core/scheduler/'], isAllowed)).toEqual([])
 })
 
+test('only transitions.ts imports the transitions of responses and evidence', () => {
+  const importers = imports.filter(({ to }) => /^core\/model\/\w+-transitions/.test(to)).map(({ from }) => from)
+
+  expect(new Set(importers)).toEqual(new Set(['core/model/transitions.ts']))
+})
+
 test('only the entry points are outside the known folders', () => {
   const outside = listSources().filter((path) => !isIn(path, ['core/', ...FEATURES, 'addons/', 'cli/', 'testing/']))
   expect(outside).toEqual(['extend.ts', 'index.ts'])

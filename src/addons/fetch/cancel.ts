@@ -4,7 +4,7 @@ import type { ClientInternals } from '../../core/client/internals.ts'
 import { BillingError } from '../../core/errors.ts'
 import { isDeliverable, isWindowOver } from '../../core/model/entry.ts'
 import { advance } from '../../core/model/transitions.ts'
-import type { EntryEvent } from '../../core/model/transitions.ts'
+import type { EntryEvent } from '../../core/model/entry-event.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
 import { isJsonObject } from '../../core/model/json.ts'
 

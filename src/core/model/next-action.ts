@@ -8,7 +8,7 @@ import {
   isWindowOver,
 } from './entry.ts'
 import type { DeliverableEntry, HoldReason, JournalEntry } from './entry.ts'
-import type { EntryEvent } from './transitions.ts'
+import type { EntryEvent } from './entry-event.ts'
 
 /** Everything besides the entry that the decision depends on. */
 export interface Situation {

@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import { OperationConflictError } from '../../../src/core/errors.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
-import type { EntryEvent } from '../../../src/core/model/transitions.ts'
+import type { EntryEvent } from '../../../src/core/model/entry-event.ts'
 import { decideOpening } from '../../../src/core/model/opening.ts'
 import { toOutcome, toQueuedOutcome, unwrap } from '../../../src/core/model/outcome.ts'
 import type { Outcome, OutcomeContext } from '../../../src/core/model/outcome.ts'

@@ -3,7 +3,7 @@
  * itself is done, so its tally goes on noting refunds and unused time. The previous release ignores this record.
  */
 import type { JournalEntry } from '../../../core/model/entry.ts'
-import { withoutUnseen } from '../../../core/model/transitions.ts'
+import { withoutUnseen } from '../../../core/model/entry.ts'
 import { REGISTRY_ENDPOINT } from '../entry.ts'
 import { encodeRecord, toJson } from '../records.ts'
 import type { Invoice, SessionItem } from './read.ts'
