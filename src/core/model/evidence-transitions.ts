@@ -57,6 +57,9 @@ export function applyEvidenceEvent(
   let rejectedBase: EntryBase = base
   // An entry that was rejected already keeps its `unseen` flag as it is, or one failure would raise a second alert.
   if (entry.state !== 'rejected') rejectedBase = isHandled ? withoutUnseen(base) : withUnseen(base)
+  if (entry.state === 'accepted')
+    rejectedBase = { ...rejectedBase, notes: { ...rejectedBase.notes, failedId: entry.receipt.id } }
+
   const next: JournalEntry = reported.receipt
     ? { ...withoutUnseen(base), state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
     : { ...rejectedBase, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs }

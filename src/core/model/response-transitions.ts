@@ -21,10 +21,12 @@ import type {
   PendingEntry,
   PendingReason,
   SendingReason,
+  SucceededEntry,
   Timing,
   UnknownReason,
 } from './entry.ts'
 import type { EntryEvent } from './entry-event.ts'
+import { parseId } from './parse-json.ts'
 import { isClientError } from './reply.ts'
 import type { ResponseFacts } from './reply.ts'
 import { DAY_MS } from './time.ts'
@@ -148,12 +150,19 @@ function applyReceipt(
   const noted = endAttempt(entry, event, { result: word }, nowMs)
   const stored = getStoredReceipt(noted)
 
-  // Keep the stored receipt if the new one has only the idempotency key as its ID, as after "already exists".
+  // A receipt has the idempotency key as its ID after "already exists", or if `read` returns no ID.
   const wouldLoseServerId = stored && stored.id !== receipt.id && receipt.id === entry.key
+
+  // A webhook may have overtaken this response, and its receipt may lack fields that the caller needs, such as the balance.
+  // `settledAtMs` stays, so the handler does not run again.
+  if (word === 'succeeded' && hasReplaceableReceipt(noted) && !isDifferentEffect(entry, noted.receipt, receipt)) {
+    if (!wouldLoseServerId) return { ...noted, receipt }
+    if (receipt.isDescribed) return { ...noted, receipt: { ...receipt, id: stored.id } }
+  }
   if (wouldLoseServerId) return noted
 
-  // Ignore an `accepted` response that arrives after the payment was declined, because it is out of date.
-  if (word === 'accepted' && mayBePaidLater(noted)) return noted
+  // Ignore an `accepted` response that arrives after its payment has failed, because it is out of date.
+  if (word === 'accepted' && (findFailedId(noted) === receipt.id || mayBePaidLater(noted))) return noted
 
   // The caller may have acted on the final state, so a different result must not silently replace it.
   if (isFinal(noted) && !mayBePaidLater(noted)) {
@@ -176,6 +185,20 @@ function applyReceipt(
   // Two different receipts under one key may mean a double charge. Keep both, for the person who has to resolve it.
   const otherReceipt = next === noted ? receipt : stored
   return addContradiction(next, event, { word, receipt: otherReceipt, rejection: null }, nowMs)
+}
+
+/** Whether a success may have its receipt from a webhook or a look-up. A person's receipt stays, and so does a pruned one. */
+function hasReplaceableReceipt(entry: JournalEntry): entry is SucceededEntry {
+  const { attempts, evidence, state } = entry
+  const isPruned = attempts.length === 0
+  return (
+    state === 'succeeded' && !isPruned && evidence.length > 0 && evidence.every(({ source }) => source !== 'decision')
+  )
+}
+
+/** The ID of the payment whose failure has rejected the entry, if it is known. */
+function findFailedId(entry: JournalEntry): string | undefined {
+  return entry.state === 'rejected' ? (entry.notes?.failedId ?? parseId(entry.rejection.reply?.['id'])) : undefined
 }
 
 /**
@@ -202,7 +225,10 @@ function applyRejection(
   }
 
   const noted = endAttempt(entry, event, { result: 'refused' }, nowMs)
-  const contradictsSuccess = noted.state === 'succeeded' && rejection.behindKey && !rejection.ofOneTry
+
+  // If the server forgets a decline, another attempt may have started a second payment under the key, which has succeeded.
+  const isOfOneTry = rejection.ofOneTry ?? (event.freesKey && entry.attemptsBegun > 1)
+  const contradictsSuccess = noted.state === 'succeeded' && rejection.behindKey && !isOfOneTry
   if (contradictsSuccess) {
     return addContradiction(noted, event, { word: 'refused', receipt: null, rejection }, nowMs)
   }
