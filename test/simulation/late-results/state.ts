@@ -1,0 +1,105 @@
+/** One moment in the life of a charge: its entry, the server's payments, and the results that are still on their way. */
+import { FORM_FIELD, TRY_FIELD } from '../../../src/core/model/checkout-try.ts'
+import type { EntryEvent } from '../../../src/core/model/entry-event.ts'
+import type { JournalEntry } from '../../../src/core/model/entry.ts'
+import type { Evidence } from '../../../src/core/model/evidence.ts'
+import { decideHandling, decideNextDuty, getOutcomeId, withDuty } from '../../../src/core/model/handler-duty.ts'
+import { judgeEvidence } from '../../../src/core/model/judgement.ts'
+import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { advance } from '../../../src/core/model/transitions.ts'
+import type { Verdict } from '../../../src/core/model/verdict.ts'
+import { named, NAMED_AT_MS, replied } from '../../core/model/fixtures.ts'
+import type { Payment, Server } from './servers.ts'
+
+/** Longer than a lease or a request. All other steps of a history take a millisecond each. */
+export const PAUSE_MS = 10 * MINUTE_MS
+
+/** A request that has not arrived, or whose response the client has not stored. */
+export interface OpenRequest {
+  readonly attempt: number
+  /** Set once the request has arrived. */
+  readonly response?: Verdict
+  /** The client no longer waits for it, but it can still arrive. */
+  readonly hasTimedOut?: boolean
+}
+
+export interface State {
+  readonly server: Server
+  readonly nowMs: number
+  readonly entry: JournalEntry
+  readonly payments: readonly Payment[]
+  readonly requests: readonly OpenRequest[]
+  readonly webhooks: readonly { readonly evidence: Evidence; readonly deliveriesLeft: number }[]
+  /** A history has one look-up. Between its two steps, this is what it has read. */
+  readonly lookUp: 'unused' | Evidence | 'stored'
+  /** The outcomes that `onSettled` has got. */
+  readonly handled: readonly string[]
+}
+
+export function createState(server: Server): State {
+  const entry = named(server.isHosted ? { fingerprint: { [TRY_FIELD]: '1', [FORM_FIELD]: '1' } } : {})
+  return { server, nowMs: NAMED_AT_MS, entry, payments: [], requests: [], webhooks: [], lookUp: 'unused', handled: [] }
+}
+
+export function isAfterPause(atMs: number): boolean {
+  return atMs >= NAMED_AT_MS + PAUSE_MS
+}
+
+/** Whether the request has been open for the whole pause. */
+export function isFrozen({ entry, nowMs }: State, { attempt }: OpenRequest): boolean {
+  return isAfterPause(nowMs) && !isAfterPause(entry.attempts[attempt - 1]!.beganAtMs)
+}
+
+export function hasDecision({ entry }: State): boolean {
+  return entry.evidence.some(({ source }) => source === 'decision')
+}
+
+/** Stores an event as the journal does, and runs the handler if it is due. */
+export function storeEvent(state: State, event: EntryEvent): State {
+  const next = advance(state.entry, event, state.nowMs)
+  if (next === state.entry) return state
+
+  const duty = decideNextDuty(state.entry, next, true)
+  const entry = duty ? withDuty(next, duty) : next
+  if (decideHandling(entry, [entry]) !== 'run') return { ...state, entry }
+
+  return { ...state, entry: withDuty(entry, { done: getOutcomeId(entry) }), handled: [...state.handled, entry.state] }
+}
+
+export function storeResponse(state: State, attempt: number, verdict: Verdict): State {
+  return storeEvent(state, { ...replied(attempt, verdict), freesKey: !state.server.keepsRejections })
+}
+
+/** Returns the state itself if the evidence is refused or ignored. */
+export function storeEvidence(state: State, evidence: Evidence): State {
+  const rules = { misses: Infinity, delayMs: Infinity, keepsRejections: state.server.keepsRejections }
+  const judgement = judgeEvidence(state.entry, evidence, rules, state.nowMs)
+  if ('refuse' in judgement || judgement.take === 'nothing') return state
+
+  return storeEvent(state, { kind: 'evidence', evidence, take: judgement.take })
+}
+
+/**
+ * States with the same ID have the same future. The rules only compare times, so each is replaced by its rank and its side
+ * of the pause. Fields that never change, or that no rule reads, are left out.
+ */
+export function identify({ server: _server, entry, ...rest }: State): string {
+  const json = JSON.stringify({
+    ...rest,
+    nowMs: isAfterPause(rest.nowMs),
+    state: entry.state,
+    reason: 'reason' in entry && entry.reason,
+    receipt: 'receipt' in entry && entry.receipt,
+    rejection: 'rejection' in entry && entry.rejection,
+    settledAtMs: 'settledAtMs' in entry && entry.settledAtMs,
+    attempts: entry.attempts.map(({ beganAtMs, result }) => [beganAtMs, result]),
+    evidence: entry.evidence.map(({ source, found, receiptId }) => [source, found, receiptId]),
+    isLeased: entry.claim !== null,
+    contradiction: entry.contradiction?.word,
+    notes: entry.notes,
+  })
+
+  const TIME = /\d{13}/g
+  const times = [...new Set(json.match(TIME))].sort()
+  return json.replace(TIME, (time) => `${times.indexOf(time)} ${isAfterPause(Number(time))}`)
+}
