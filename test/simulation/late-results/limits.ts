@@ -84,7 +84,12 @@ export const LIMITS: Readonly<Record<string, Limit>> = {
     faults: ['the last webhook does not settle'],
     applies({ after: { entry, webhooks } }) {
       const { found, atMs } = webhooks.at(-1)!.evidence
-      return found === 'not-applied' && atMs < entry.attempts.at(-1)!.beganAtMs + entry.longestRequestMs
+      const hasClearResponses = entry.state === 'accepted' && getQuietAtMs(entry) === 0
+      return (
+        found === 'not-applied' &&
+        !hasClearResponses &&
+        atMs < entry.attempts.at(-1)!.beganAtMs + entry.longestRequestMs
+      )
     },
   },
 

@@ -175,7 +175,11 @@ function replaceRequest(state: State, request: OpenRequest, replacement: OpenReq
 /** Adds or changes a payment. One that has ended sends its webhook. */
 function setPayment(state: State, index: number, payment: Payment): State {
   const next = { ...state, payments: state.payments.toSpliced(index, 1, payment) }
-  return payment.status === 'open' ? next : addWebhook(next, toWebhook(payment, state.nowMs))
+  if (payment.status === 'open') return next
+
+  // The failure that ends a payment session names its last card, and not the session.
+  const id = state.server.isHosted && payment.status === 'failed' ? createId(state.server, 2) : payment.id
+  return addWebhook(next, toWebhook({ ...payment, id }, state.nowMs))
 }
 
 function addWebhook(state: State, evidence: Evidence): State {
