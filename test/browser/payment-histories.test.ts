@@ -3,7 +3,8 @@ import type { PaymentState } from 'billonce/browser'
 import { expect, test, vi } from 'vitest'
 import { cloneAndKeep } from '../support/clone.ts'
 import { chairs, openShop, order } from '../addons/stripe/shop.ts'
-import { SEED } from '../support/length.ts'
+import { isLong } from '../support/length.ts'
+import { listSeeds, printReplayOnFailure } from '../support/replay.ts'
 import { seeded } from '../support/seeded.ts'
 import { quiet, virtualTime } from '../support/world.ts'
 import { fakeBrowser, fireOnWindow, offline, online, openTab, setVisibility } from './checkout-page.ts'
@@ -25,6 +26,7 @@ const STEPS = 25
 const isNo = ({ status }: PaymentState): boolean => ['unpaid', 'declined', 'refused'].includes(status)
 
 async function runHistory(seed: number): Promise<void> {
+  printReplayOnFailure(seed)
   const random = seeded(seed)
   const pick = <T>(items: readonly T[]): T => items[Math.floor(random() * items.length)]!
   const sleep = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, pick([0, 0, 50, 700, 4000])))
@@ -120,11 +122,9 @@ async function runHistory(seed: number): Promise<void> {
   for (const tab of tabs) tab.close()
 }
 
-const listSeeds = (from: number, count: number): number[] => Array.from({ length: count }, (_, index) => from + index)
-
-test.for(listSeeds(1, 5))('never shows a payment state that disagrees with Stripe (random seed %i)', runHistory)
-test.for(listSeeds(SEED + 100, 100))(
+test.for([1, 2, 3, 4, 5])('never shows a payment state that disagrees with Stripe (pinned seed %i)', runHistory)
+test.for(listSeeds(isLong ? 100 : 20))(
   'never shows a payment state that disagrees with Stripe (random seed %i)',
-  { tags: ['long'] },
+  { tags: ['long', 'seeded'] },
   runHistory,
 )

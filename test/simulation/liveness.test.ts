@@ -1,6 +1,7 @@
 /** Every write that is accepted gets billed, once the faults have stopped. `./dev simulate --liveness` runs more. */
 import { expect, test } from 'vitest'
-import { isFull, isLong, SEED } from '../support/length.ts'
+import { isFull, isLong, shareOf } from '../support/length.ts'
+import { HistoryTracker, listSeeds, printReplayOnFailure } from '../support/replay.ts'
 import { expectAllBilled, flow } from './liveness/flows.ts'
 import { CUTS, DAY_MS, generatePlan, HOUR_MS, MINUTE_MS } from './liveness/plan.ts'
 import type { Setting, Step } from './liveness/plan.ts'
@@ -162,7 +163,7 @@ test.each<[string, readonly Step[]]>([
       flow(20 * MINUTE_MS, 500, 0, { everyMs: 5000 }),
     ],
   ],
-])('bills %s', { tags: 'full' }, async (_, steps) => {
+])('bills %s', { tags: ['full', 'seeded'] }, async (_, steps) => {
   await expectAllBilled({ operationIds: 'shared' }, steps)
 })
 
@@ -203,20 +204,22 @@ const EXCEEDED: Readonly<Record<number, readonly string[]>> = {
 }
 
 test.each(PINNED_SEEDS)('keeps the bounds on delay, cost and fairness with seed %i', async (seed) => {
+  printReplayOnFailure(seed)
   const plan = generatePlan(seed)
   expect((await runPinnedPlan(plan)).broken, JSON.stringify(plan)).toEqual(EXCEEDED[seed] ?? [])
 })
 
 test(
   'with new seeds, each write is billed once or raises an alert',
-  { tags: 'long', timeout: 900_000 },
-  async ({ signal }) => {
-    for (let seed = SEED; seed < SEED + 100; seed += 1) {
-      // After a timeout, the loop would go on beside the next files of this worker, and make them fail too.
-      signal.throwIfAborted()
+  { tags: ['long', 'seeded'], timeout: 900_000 },
+  async () => {
+    const tracker = new HistoryTracker()
+    for (const seed of listSeeds(shareOf(100))) {
       const plan = generatePlan(seed)
-      const { broken } = await runLivenessPlan(plan)
-      if (broken[0] !== undefined) expect.fail(await explain(runLivenessPlan, plan, broken[0]))
+      const { broken } = await tracker.play({ seed }, () => runLivenessPlan(plan))
+      if (broken[0] === undefined) continue
+      tracker.reportFailure({ seed })
+      expect.fail(await explain(runLivenessPlan, plan, broken[0]))
     }
   },
 )

@@ -1,6 +1,7 @@
 /** Thousands of operations in a deterministic simulation. `./dev simulate` runs more. */
 import { expect, test } from 'vitest'
-import { isFull, SEED, shareOf } from '../support/length.ts'
+import { checksCoverage, isFull, isReplay, SEED, shareOf } from '../support/length.ts'
+import { HistoryTracker } from '../support/replay.ts'
 import { explain, runPlan } from './bundled.ts'
 import { generatePlan } from './plan.ts'
 import { Coverage } from './coverage.ts'
@@ -13,6 +14,7 @@ test(
   { timeout: 900_000 },
   async () => {
     const tally = new Coverage()
+    const tracker = new HistoryTracker()
     for (let seed = SEED, operations = 0; operations < OPERATIONS; seed += 1) {
       const plan = generatePlan(seed)
       operations += plan.setting.kinds.length
@@ -20,11 +22,15 @@ test(
       // Few scenarios last longer than a key window, so `--full` includes all of those.
       const outlastsKeys = plan.steps.some((step) => step.do === 'sleep' && step.ms > DAY_MS)
       if (operations > shareOf(OPERATIONS) && !outlastsKeys) continue
-      const { world, broken } = await runPlan(plan)
-      if (broken[0] !== undefined) expect.fail(await explain(runPlan, plan, broken[0]))
+      const { world, broken } = await tracker.play({ seed }, () => runPlan(plan))
+      if (broken[0] !== undefined) {
+        tracker.reportFailure({ seed })
+        expect.fail(await explain(runPlan, plan, broken[0]))
+      }
       tally.add(world)
+      if (isReplay) break
     }
     // The default run has too few scenarios to reach every case.
-    expect(isFull ? tally.missing : []).toEqual([])
+    expect(isFull && checksCoverage ? tally.missing : []).toEqual([])
   },
 )

@@ -25,6 +25,8 @@ export const BASE_URL = 'https://billing.test/'
 export const SCOPE = 'org_42/test'
 export const coffee = { amount: 450, currency: 'eur', customer: 'cus_1', paymentMethod: 'pm_card' } as const
 
+const FAKED = ['setTimeout', 'clearTimeout', 'setInterval', 'clearInterval', 'Date', 'performance'] as const
+
 /**
  * Fakes, for every test in the file, only the timers that a page or process really waits for. Also seeds randomness,
  * because a near-zero jitter would fail a test once in a hundred runs.
@@ -33,12 +35,20 @@ export function virtualTime(): void {
   const { random } = Math
   beforeEach(() => {
     Math.random = seeded(1)
-    vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'setInterval', 'clearInterval', 'Date', 'performance'] })
+    vi.useFakeTimers({ toFake: [...FAKED] })
   })
   afterEach(() => {
     vi.useRealTimers()
     Math.random = random
   })
+}
+
+/**
+ * Starts a new virtual clock without timers, on a whole second because Stripe's timestamps are rounded to one.
+ * `vi.clearAllTimers()` is not enough: after `vi.setSystemTime()`, it leaves `performance.now()` negative.
+ */
+export function restartVirtualTime(): void {
+  vi.useFakeTimers({ toFake: [...FAKED], now: Math.ceil(vi.getRealSystemTime() / 1000) * 1000 })
 }
 
 export function setUp(

@@ -12,7 +12,7 @@ import { describe, expect, test } from 'vitest'
 import { createJournalError, interceptJournal, startCrashableClient } from '../core/delivery/fault-injection.ts'
 import type { Process, StoreCall } from '../core/delivery/fault-injection.ts'
 import { fc } from '../support/fast-check.ts'
-import { shareOf } from '../support/length.ts'
+import { checksCoverage, shareOf } from '../support/length.ts'
 import { pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
@@ -322,5 +322,5 @@ test('bills what add() reported, under random journal faults, kills and restarts
     { numRuns: shareOf(200) },
   )
   // Make sure that the runs produced each result several times.
-  expect(Math.min(seen.counted, seen.no, seen.perhaps)).toBeGreaterThan(4)
+  if (checksCoverage) expect(Math.min(seen.counted, seen.no, seen.perhaps)).toBeGreaterThan(4)
 })

@@ -5,7 +5,8 @@ import { once } from 'node:events'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { expect, onTestFinished, test } from 'vitest'
-import { SEED, shareOf } from '../../support/length.ts'
+import { checksCoverage, SEED, shareOf } from '../../support/length.ts'
+import { printReplayOnFailure } from '../../support/replay.ts'
 import { bundleProgram } from '../../support/node-program.ts'
 import { newDatabase, startProxy } from '../../support/postgres.ts'
 import { seeded } from '../../support/seeded.ts'
@@ -16,6 +17,7 @@ const JOBS = shareOf(400)
 const KILLS_EACH = Math.max(2, shareOf(10))
 
 test('nothing is overspent, taken twice or stranded', { timeout: 300_000 }, async () => {
+  printReplayOnFailure(SEED)
   const { credits, schema } = setUp()
   const granted = { rich: JOBS * 10, poor: JOBS }
   for (const [account, amount] of Object.entries(granted)) await credits.grant(account, amount, { operationId: 'pack' })
@@ -46,7 +48,7 @@ test('nothing is overspent, taken twice or stranded', { timeout: 300_000 }, asyn
   }
   const codes = (await Promise.all([runWorker(), runWorker(), runWorker()])).flat()
   expect(new Set(codes)).toEqual(new Set([null, 0]))
-  expect(proxy.cuts).toBeGreaterThan(5)
+  if (checksCoverage) expect(proxy.cuts).toBeGreaterThan(5)
 
   for (const account of Object.keys(granted))
     await expect.poll(() => credits.balance(account), { timeout: 10_000 }).toMatchObject({ held: 0 })

@@ -4,7 +4,7 @@ import { applyCall } from '../../../src/addons/credits/rules.ts'
 import type { Call } from '../../../src/addons/credits/rules.ts'
 import { EMPTY_ACCOUNT } from '../../../src/addons/credits/state.ts'
 import { fc } from '../../support/fast-check.ts'
-import { shareOf } from '../../support/length.ts'
+import { checksCoverage, shareOf } from '../../support/length.ts'
 import { MemoryLedger } from './memory-ledger.ts'
 import { Model } from './model.ts'
 
@@ -87,7 +87,7 @@ test('agrees with a second model on any sequence of calls, and the history expla
   })
   fc.assert(property, { numRuns: shareOf(3000) })
   const rare = ['revoke revoked again', 'hold settled', 'settle refunded', 'close closed again', 'grant expired']
-  expect([...seen]).toEqual(expect.arrayContaining(rare))
+  if (checksCoverage) expect([...seen]).toEqual(expect.arrayContaining(rare))
 }, 120_000)
 
 describe('examples', () => {

@@ -7,7 +7,8 @@ import { reconcile } from 'billonce/admin'
 import type { StripePayments } from 'billonce/stripe'
 import { chaos, loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { countHistories, SEED } from '../../support/length.ts'
+import { countHistories } from '../../support/length.ts'
+import { forEachSeed } from '../../support/replay.ts'
 import { seeded } from '../../support/seeded.ts'
 import { pass, settled, virtualTime } from '../../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
@@ -280,28 +281,22 @@ class History {
   }
 }
 
-test(
-  `never charges an order twice in ${HISTORIES} random scenarios`,
-  { timeout: 120_000 + HISTORIES * 500 },
-  async () => {
-    const failed: string[] = []
-    for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
-      const history = new History(seed)
-      try {
-        if (seed % 4 === 0) await history.makeIntent()
-        for (let step = 0; step < 14; step += 1) await history.step()
-        await history.end()
-      } catch (error) {
-        failed.push(`${seed}: ${history.steps.join(', ')}\n${String((error as Error).message).slice(0, 300)}`)
-      }
-      await settled(
-        Promise.all([
-          history.other.close(),
-          history.shop.payments.close(),
-          ...history.pages.map(async (page) => await page.close()),
-        ]),
-      )
+test('never charges an order twice in random scenarios', { timeout: 120_000 + HISTORIES * 500 }, async () => {
+  await forEachSeed(HISTORIES, async (seed) => {
+    const history = new History(seed)
+    try {
+      if (seed % 4 === 0) await history.makeIntent()
+      for (let step = 0; step < 14; step += 1) await history.step()
+      await history.end()
+    } catch (error) {
+      throw new Error(`Failed after: ${history.steps.join(', ')}`, { cause: error })
     }
-    expect(failed.slice(0, 5).join('\n\n')).toBe('')
-  },
-)
+    await settled(
+      Promise.all([
+        history.other.close(),
+        history.shop.payments.close(),
+        ...history.pages.map(async (page) => await page.close()),
+      ]),
+    )
+  })
+})

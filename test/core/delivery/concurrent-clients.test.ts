@@ -7,7 +7,8 @@ import { memoryJournal, standard } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, delay, loseRequest, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { SEED, shareOf } from '../../support/length.ts'
+import { shareOf } from '../../support/length.ts'
+import { forEachSeed } from '../../support/replay.ts'
 import { seeded } from '../../support/seeded.ts'
 import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from './fault-injection.ts'
@@ -28,8 +29,8 @@ function chanceOf(seed: number): { oneOf: OneOf; is: (share: number) => boolean 
 }
 
 test('with slow journals and credentials: takes effect once, never reports a false failure, and never hangs', async () => {
-  const wrong: unknown[] = []
-  for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
+  await forEachSeed(HISTORIES, async (seed) => {
+    const wrong: unknown[] = []
     const { oneOf, is } = chanceOf(seed)
     const journal = troubled(memoryJournal(), { isSlow: is(0.5), isFailing: is(0.5), oneOf, is })
     const faults = [1, 2, 3, 4].map((request) =>
@@ -84,13 +85,13 @@ test('with slow journals and credentials: takes effect once, never reports a fal
     const last = await settled(another({ credentials: headers, retry: patient }).charge(coffee, order))
     if (last.status !== 'succeeded' || receiver.ledger.effects.length !== 1)
       wrong.push({ seed, last: last.status, effects: receiver.ledger.effects.length })
-  }
-  expect(wrong).toEqual([])
+    expect(wrong).toEqual([])
+  })
 }, 600_000)
 
 test('with a card that is declined and later accepted: rejections have no effect, and nothing is paid twice', async () => {
-  const wrong: unknown[] = []
-  for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
+  await forEachSeed(HISTORIES, async (seed) => {
+    const wrong: unknown[] = []
     const { oneOf, is } = chanceOf(seed)
     const keepsRejections = is(0.5)
     const card: { declined?: string } = {}
@@ -128,8 +129,8 @@ test('with a card that is declined and later accepted: rejections have no effect
       await pass(400_000)
     }
     if (receiver.ledger.effects.length > 1) wrong.push({ seed, said, effects: receiver.ledger.effects.length })
-  }
-  expect(wrong).toEqual([])
+    expect(wrong).toEqual([])
+  })
 }, 600_000)
 
 /** A journal that is randomly slow or fails, before or after a write, until it is healed. */

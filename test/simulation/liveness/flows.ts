@@ -1,6 +1,7 @@
 /** Steady flows of writes, some of which always fail. */
-import { expect, test } from 'vitest'
-import { isLong, SEED } from '../../support/length.ts'
+import { expect, test, TestRunner } from 'vitest'
+import { isHunt, isLong, isReplay } from '../../support/length.ts'
+import { forEachSeed } from '../../support/replay.ts'
 import { runLivenessPlan, runPinnedPlan } from '../bundled.ts'
 import { MINUTE_MS } from './plan.ts'
 import type { FlowStep, Setting, Step } from './plan.ts'
@@ -20,7 +21,10 @@ export const flow = (ms: number, poison: FlowStep['poison'], badShare: number, m
 /** Plays the steps with a pinned seed, and returns that world. The long run also checks the invariants with a new seed. */
 export async function expectAllBilled(setting: Partial<Setting>, steps: readonly Step[]): Promise<World> {
   const plan = { seed: 1, setting: { ...SERVER, ...setting }, steps }
-  if (isLong) expect((await runLivenessPlan({ ...plan, seed: SEED })).broken).toEqual([])
+  if (isLong || isHunt || isReplay)
+    await forEachSeed(1, async (seed) => expect((await runLivenessPlan({ ...plan, seed })).broken).toEqual([]))
+  if (isHunt) TestRunner.getCurrentTest()?.context.skip('The new seed passed, and a hunt leaves out the pinned one.')
+
   const { world, broken } = await runPinnedPlan(plan)
   expect(broken).toEqual([])
   expect([...world.writes.values()].filter(({ poison, billed }) => billed !== (poison ? 0 : 1))).toEqual([])

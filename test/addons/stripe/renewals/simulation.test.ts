@@ -13,7 +13,8 @@ import { postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
 import type Stripe from 'stripe'
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest'
-import { SEED, shareOf } from '../../../support/length.ts'
+import { checksCoverage, shareOf } from '../../../support/length.ts'
+import { listSeeds, printReplayOnFailure } from '../../../support/replay.ts'
 import { startPostgres, type PostgresServer } from '../../../support/postgres.ts'
 import { DAY_MS, HOUR_MS } from '../guarantees/actions.ts'
 import { describeLines, expectCredits, sum, type Payment, type Reversal } from './simulation-oracle.ts'
@@ -153,14 +154,13 @@ async function runMonth(saas: Saas): Promise<void> {
   }
 }
 
-const histories = Array.from({ length: HISTORIES }, (_, index) => SEED + index).map(
-  (seed) => [seed, WEBHOOKS[seed % WEBHOOKS.length] ?? 'lost'] as const,
-)
+const histories = listSeeds(HISTORIES).map((seed) => [seed, WEBHOOKS[seed % WEBHOOKS.length] ?? 'lost'] as const)
 
 test.for(histories)(
   'plans and balances match Stripe for a year (seed %i, webhooks %s)',
   { timeout: 180_000 },
   async ([seed, webhooks], { onTestFailed }) => {
+    printReplayOnFailure(seed)
     vi.useFakeTimers({ now: new Date('2030-01-01'), toFake: ['Date', 'performance', 'setTimeout', 'clearTimeout'] })
     const pool = new pg.Pool({ connectionString: server.url, max: 20, idleTimeoutMillis: 0 })
     const saas = new Saas(pool, seed, webhooks)
@@ -188,7 +188,7 @@ test.for(histories)(
       if (saas.random() < 0.3) await runToEnd(prune(admin, { bodiesAfterMs: 0 }))
       await checkAll(saas, journal)
     }
-    expect(saas.kills).toBeGreaterThan(5)
-    expect(saas.payments.size).toBeGreaterThan(20)
+    if (checksCoverage) expect(saas.kills).toBeGreaterThan(5)
+    if (checksCoverage) expect(saas.payments.size).toBeGreaterThan(20)
   },
 )

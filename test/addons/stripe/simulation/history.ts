@@ -1,7 +1,8 @@
 /** Makes a history from a seed, plays it, and shortens one that fails. Needs fake timers. */
 import { vi } from 'vitest'
+import { HistoryTracker } from '../../../support/replay.ts'
 import { seeded } from '../../../support/seeded.ts'
-import { pass, settled } from '../../../support/world.ts'
+import { pass, restartVirtualTime, settled } from '../../../support/world.ts'
 import { recover } from './ending.ts'
 import { createRandomFaults } from './faults.ts'
 import { INVARIANTS, KEPT_WITHOUT_RESTORE } from './invariants.ts'
@@ -204,8 +205,7 @@ function drawSteps(runs: readonly Run[], without: readonly StepKind[], random: (
 
 export async function play({ seed, setup, steps }: History, versions: Versions): Promise<Result> {
   Math.random = seeded(seed)
-  // Stripe's timestamps are whole seconds, so the start must not depend on the history before.
-  vi.setSystemTime(Math.ceil(Date.now() / 1000) * 1000)
+  restartVirtualTime()
   const world = new World(setup, versions)
   if (setup.oldIntentCard !== undefined) await createOldIntent(world, setup.oldIntentCard)
   await deploy(world)
@@ -291,7 +291,7 @@ export async function explain(history: History, invariant: string, versions: Ver
   const { violations, lines } = await play(shortest, versions)
   return [
     `${invariant}: ${violations.get(invariant)}`,
-    `BILLONCE_TEST_SEED=${history.seed} BILLONCE_TEST_HISTORIES=1, shortened to: ${shortest.steps.map(({ kind }) => kind).join(', ')}`,
+    `Seed ${history.seed}, shortened to: ${shortest.steps.map(({ kind }) => kind).join(', ')}`,
     JSON.stringify(shortest.setup),
     ...lines,
   ].join('\n')
@@ -304,8 +304,10 @@ export async function explain(history: History, invariant: string, versions: Ver
  */
 export async function simulate(histories: readonly History[], versions: Versions): Promise<string> {
   const failures = new Map<string, History[]>()
+  const tracker = new HistoryTracker()
   for (const history of histories) {
-    const { violations } = await play(history, versions)
+    const { violations } = await tracker.play(history, () => play(history, versions))
+    if (violations.size > 0) tracker.reportFailure(history)
     for (const name of violations.keys()) failures.set(name, [...(failures.get(name) ?? []), history])
   }
   const reports: string[] = []

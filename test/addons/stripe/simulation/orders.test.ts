@@ -4,7 +4,7 @@
  */
 import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { isFull, countHistories, SEED } from '../../../support/length.ts'
+import { countHistories, isFull, SEED } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
 import { createHistory, simulate } from './history.ts'
 
@@ -12,7 +12,7 @@ virtualTime()
 
 const HISTORIES = countHistories(isFull ? 1500 : 500)
 
-test(`the order invariants hold in ${HISTORIES} random scenarios`, { timeout: 120_000 + HISTORIES * 500 }, async () => {
+test('the order invariants hold in random scenarios', { timeout: 120_000 + HISTORIES * 500 }, async () => {
   const histories = Array.from({ length: HISTORIES }, (_, index) => createHistory(SEED + index))
   const report = await simulate(histories, { current: stripePayments })
   expect(report === '', report).toBe(true)

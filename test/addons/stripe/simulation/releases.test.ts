@@ -87,7 +87,7 @@ test.for([
   ['an abandoned 3-D Secure', createAbandonedHistory, Math.ceil(HISTORIES / 4)],
 ] as const)(
   'the order invariants hold beside the previous release, with %s',
-  { timeout: 120_000 + HISTORIES * 500 },
+  { tags: 'seeded', timeout: 120_000 + HISTORIES * 500 },
   async ([, create, length]) => {
     const histories = Array.from({ length }, (_, index) => create(SEED + index))
     const report = await simulate(histories, { current: stripePayments, previous: releases[PREVIOUS_RELEASE] })

@@ -1,7 +1,7 @@
 /** Random histories of an order that can be paid on the hosted page, under every setting of the fake Stripe. */
 import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { isFull, countHistories, SEED } from '../../../support/length.ts'
+import { countHistories, isFull, SEED } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
 import { createAbandonedHistory, createCheckoutHistory, simulate } from './history.ts'
 
@@ -10,7 +10,7 @@ virtualTime()
 const HISTORIES = countHistories(isFull ? 500 : 200)
 
 test(
-  `the order invariants hold in ${HISTORIES} random scenarios with Checkout Sessions`,
+  'the order invariants hold in random scenarios with Checkout Sessions',
   { timeout: 120_000 + HISTORIES * 500 },
   async () => {
     const histories = Array.from({ length: HISTORIES }, (_, index) => createCheckoutHistory(SEED + index))

@@ -10,7 +10,8 @@ import { loseRequest, loseResponse, savedFailure } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
-import { countHistories, SEED } from '../../../support/length.ts'
+import { checksCoverage, countHistories } from '../../../support/length.ts'
+import { forEachSeed } from '../../../support/replay.ts'
 import { seeded } from '../../../support/seeded.ts'
 import { pass, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, DECLINED, HOUR_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
@@ -241,15 +242,15 @@ async function simulate(seed: number): Promise<Saas> {
 }
 
 test(
-  `a customer has at most one live subscription in ${HISTORIES} random histories`,
+  'a customer has at most one live subscription in random histories',
   { timeout: 120_000 + HISTORIES * 1000 },
   async () => {
     let resubscribed = 0
-    for (let seed = SEED; seed < SEED + HISTORIES; seed += 1) {
+    await forEachSeed(HISTORIES, async (seed) => {
       const { violations, log, stripe } = await simulate(seed)
       expect(violations, `seed ${seed}\n${log.join('\n')}\n`).toEqual([])
       resubscribed += Number(stripe.ledger.subscriptions.length > 1)
-    }
-    expect(resubscribed).toBeGreaterThan(HISTORIES / 5)
+    })
+    if (checksCoverage) expect(resubscribed).toBeGreaterThan(HISTORIES / 5)
   },
 )

@@ -10,7 +10,7 @@ virtualTime()
 const HISTORIES = countHistories(400)
 
 test(
-  `the order invariants hold in ${HISTORIES} random scenarios with subscriptions`,
+  'the order invariants hold in random scenarios with subscriptions',
   { timeout: 120_000 + HISTORIES * 500 },
   async () => {
     const histories = Array.from({ length: HISTORIES }, (_, index) => createSubscriptionHistory(SEED + index))
