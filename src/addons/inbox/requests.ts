@@ -12,6 +12,7 @@ import { createFingerprint, findDifferingFields } from '../../core/model/fingerp
 import { findMissingValue, findSuspiciousPart, parseObjectId, readName } from '../../core/model/identifiers.ts'
 import { deriveKey, readOperationId } from '../../core/model/key.ts'
 import type { ResultRow } from '../../backend/postgres/pool.ts'
+import { findRevocable } from '../../backend/postgres/revocable-transaction.ts'
 import { HAS_STANDBY, quoteLiteral } from './database.ts'
 import type { Database, Transaction, TransactionEnd } from './database.ts'
 import { errorJson, HttpError, jsonResponse } from '../../backend/http.ts'
@@ -91,6 +92,8 @@ function isDeclinedResult(result: object | undefined): result is Declined {
  * Return this from a handler to decline the request. The handler's writes are rolled back. The decline is stored and
  * returned with status 402. Retries with the same key get the same 402, so a new attempt needs a new key.
  *
+ * Await all your writes first. Later ones are stopped only on `pg`, with or without Drizzle.
+ *
  * @param code a machine-readable code, such as `insufficient_credits`
  * @param message a human-readable explanation
  */
@@ -152,11 +155,11 @@ export async function applyOnce(
         new Error(`An Idempotency-Key contains '${part}'. It was accepted; check that no value is missing.`),
       )
 
-    return buildCommit(
-      await work({ body, key, account, operationId: buildOperationId(account, key), db }),
-      parsed,
-      database,
-    )
+    const result = await work({ body, key, account, operationId: buildOperationId(account, key), db })
+    // A write that followed the rollback to the savepoint would commit although the request was declined.
+    if (isDeclinedResult(result)) findRevocable(db)?.revoke()
+
+    return buildCommit(result, parsed, database)
   })
 }
 

@@ -12,6 +12,7 @@ import { buildMigrationScript, inspectDatabase, readTableNames, runMigration } f
 import type { PostgresJournalPlace } from './schema.ts'
 import { rejectStaleReads } from './stale-reads.ts'
 import { buildStatements } from './statements.ts'
+import { revokeOnFailure } from './revocable-transaction.ts'
 import { guardTransaction } from './transaction-guard.ts'
 import { bindJournal, createTransactionJournal } from './transaction-journal.ts'
 import { createTransactionQuery } from './transaction-query.ts'
@@ -128,14 +129,10 @@ export function postgresJournal(options: PostgresJournalOptions): JournalStore &
       return createTransactionJournal(transaction, database)
     },
     transaction: (work) =>
-      database.transaction(
-        async (client) =>
-          await work(
-            guardTransaction(client, 'savepoint'),
-            bindJournal(createTransactionQuery(client), database, { client: 'ours' }),
-          ),
-        isMarkedAsCallback(work),
-      ),
+      database.transaction((client) => {
+        const within = bindJournal(createTransactionQuery(client), database, { client: 'ours' })
+        return revokeOnFailure(guardTransaction(client, 'savepoint'), (db) => work(db, within))
+      }, isMarkedAsCallback(work)),
     // oxlint-disable-next-line typescript/require-await -- async turns a throw into a rejection
     async isGone(owner) {
       database.assertOpen()

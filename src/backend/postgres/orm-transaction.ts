@@ -4,6 +4,7 @@ import { JournalUnavailableError, mustBe } from '../../core/errors.ts'
 import { retryUntilDone } from '../../core/retry.ts'
 import { classifyDriverError } from './errors.ts'
 import type { PostgresClient, Query } from './pool.ts'
+import { findRevocable } from './revocable-transaction.ts'
 import { createTransactionQuery, findSqlState } from './transaction-query.ts'
 
 /**
@@ -74,7 +75,8 @@ export async function runOrmTransaction<T>(adapter: OrmAdapter<unknown>, work: O
 
   const run = async (transaction: unknown): Promise<void> => {
     assertInTime()
-    const client = adapter.wrap(transaction)
+    const revocable = findRevocable(transaction)
+    const client = adapter.wrap(revocable?.original ?? transaction)
     const query = createTransactionQuery(client)
     markOrmClient(client)
 
@@ -93,6 +95,8 @@ export async function runOrmTransaction<T>(adapter: OrmAdapter<unknown>, work: O
       await query('SELECT 1 AS ok')
       finished = inTime
     } catch (error) {
+      revocable?.revoke()
+
       // A statement may still be running, unless the error is the server's. If the ORM's ROLLBACK timed out behind it,
       // the pool would get an open transaction, and later writes on that connection would be lost.
       if (findSqlState(error) === undefined) await queryDespiteTimeout(query, 'SELECT 1 AS ok').catch(() => {})

@@ -53,6 +53,7 @@ describe('with the installed package', { tags: ['long'] }, () => {
     testOrm(
       () => server.url,
       (url) => app[`connect${name}`](url),
+      name === 'TypeOrm' ? 'never' : 'after a failure',
     )
   })
 })

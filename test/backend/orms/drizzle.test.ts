@@ -31,15 +31,19 @@ afterAll(async () => await server?.stop())
 const getUrl = (): string => server.url
 
 describe('Drizzle on pg', () => {
-  testOrm(getUrl, (url) => {
-    const db = drizzle(new pg.Pool({ connectionString: url, max: 1 }))
-    return defineOrm(drizzleAdapter(db, sql), {
-      root: db,
-      grant: (tx, id) => tx.insert(grants).values({ id }),
-      nest: (tx, work) => tx.transaction(work),
-      close: () => db.$client.end(),
-    })
-  })
+  testOrm(
+    getUrl,
+    (url) => {
+      const db = drizzle(new pg.Pool({ connectionString: url, max: 1 }))
+      return defineOrm(drizzleAdapter(db, sql), {
+        root: db,
+        grant: (tx, id) => tx.insert(grants).values({ id }),
+        nest: (tx, work) => tx.transaction(work),
+        close: () => db.$client.end(),
+      })
+    },
+    'also after a decline',
+  )
 })
 
 describe('Drizzle on postgres.js with camelCase columns', { tags: 'full' }, () => {

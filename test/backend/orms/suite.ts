@@ -17,6 +17,8 @@ import pg from 'pg'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { findSqlState } from '../../../src/backend/postgres/transaction-query.ts'
 import { testCreditsInCallbacks } from '../../addons/credits/callbacks-suite.ts'
+import { testLateWrites } from './late-writes.ts'
+import type { Stops } from './late-writes.ts'
 
 /** An ORM with a pool of one connection, so that a leaked or second connection blocks the test. */
 export interface Orm<T = Tx> {
@@ -41,7 +43,11 @@ export function defineOrm<T>(adapter: OrmAdapter<T>, members: Omit<Orm<T>, 'adap
   return { adapter, ...members } as unknown as Orm
 }
 
-export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Promise<Orm>): void {
+export function testOrm(
+  getUrl: () => string,
+  connect: (url: string) => Orm | Promise<Orm>,
+  stops: Stops = 'after a failure',
+): void {
   let orm: Orm
   let pool: pg.Pool
   let schema: string
@@ -319,6 +325,8 @@ export function testOrm(getUrl: () => string, connect: (url: string) => Orm | Pr
       await expect.poll(() => payments.resume().then(listGrants), { timeout: 10_000 }).toEqual(['order-1'])
     })
   })
+
+  testLateWrites(() => ({ pool, schema, journal, billing, ormAdapter: orm.adapter, writer: orm }), stops)
 
   describe('credits', () => {
     testCreditsInCallbacks(() => ({ pool, schema, journal, ormAdapter: orm.adapter }))
