@@ -95,6 +95,7 @@ export async function runOrmTransaction<T>(adapter: OrmAdapter<unknown>, work: O
       await query('SELECT 1 AS ok')
       finished = inTime
     } catch (error) {
+      // At once, or a slow query could get between the check below and the ROLLBACK.
       revocable?.revoke()
 
       // A statement may still be running, unless the error is the server's. If the ORM's ROLLBACK timed out behind it,

@@ -30,14 +30,17 @@ export async function revokeOnFailure<Db extends object, T>(db: Db, work: (db: D
 
       // Drizzle has no public hook. Its builders, prepared statements and nested transactions all send through
       // `session.client` (https://github.com/drizzle-team/drizzle-orm/blob/main/drizzle-orm/src/node-postgres/session.ts).
-      const leadsToClient = (name === 'session' || name === 'client') && typeof value === 'object' && value !== null
-      if (leadsToClient) return new Proxy(value, handler)
+      if (name === 'session' || name === 'client') return wrapObject(value, handler)
+      if (name === 'query' && typeof value === 'object') return wrapObject(value, tablesHandler)
       if (name !== 'query' || typeof value !== 'function') return value
 
       // Check in the call, because the callback may have kept this function.
       return (...args: unknown[]): unknown => (isRevoked ? rejectQuery(args.at(-1)) : value.apply(target, args))
     },
   }
+
+  // In Drizzle's `db.query.users`, each table has the session too. A late read could fail the connection's next transaction.
+  const tablesHandler: ProxyHandler<object> = { get: (tables, name) => wrapObject(Reflect.get(tables, name), handler) }
 
   try {
     return await work(new Proxy<Db>(db, handler))
@@ -50,6 +53,10 @@ export async function revokeOnFailure<Db extends object, T>(db: Db, work: (db: D
 /** Returns `undefined` for a transaction that does not come from {@link revokeOnFailure}, such as Prisma's. */
 export function findRevocable(db: unknown): Revocable | undefined {
   return (db as { readonly [REVOCABLE]?: Revocable } | null | undefined)?.[REVOCABLE]
+}
+
+function wrapObject(value: unknown, handler: ProxyHandler<object>): unknown {
+  return typeof value === 'object' && value !== null ? new Proxy(value, handler) : value
 }
 
 /** Fails like a query of `pg`, through its callback or its promise. A throw in a timer would end the process. */

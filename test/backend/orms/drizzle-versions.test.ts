@@ -1,6 +1,7 @@
-/** The guard against late writes relies on Drizzle's internals, so each way to write is tried in each version. */
+/** The guard against late writes relies on Drizzle's internals, so each kind of query is tried in each version. */
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import { createInbox, declined } from 'billonce/inbox'
 import { drizzleAdapter } from 'billonce/postgres'
 import type * as Drizzle from 'drizzle-orm'
@@ -26,44 +27,51 @@ for (const [version, app] of [['0.45'], ['1.0', 'drizzle-1']]) {
       return () => app && removeTree(folder)
     }, 600_000)
 
-    test.each(Object.entries(ENDS))('rejects every kind of write after the handler %s', async (_, { status, end }) => {
+    test.each(Object.entries(ENDS))('rejects every kind of query after the handler %s', async (_, { status, end }) => {
       const load = createRequire(join(folder, 'package.json'))
-      const { sql } = load('drizzle-orm') as typeof Drizzle
+      const { sql, defineRelations } = load('drizzle-orm') as typeof Drizzle & {
+        defineRelations?: (tables: object) => object
+      }
       const { pgTable, text } = load('drizzle-orm/pg-core') as typeof PgCore
       const grants = pgTable('grants', { id: text() })
+      const config = { schema: { grants }, relations: defineRelations?.({ grants }) }
 
       const server = await newDatabase()
-      const root = (load('drizzle-orm/node-postgres') as typeof Driver).drizzle(server.url)
+      const root = (load('drizzle-orm/node-postgres') as typeof Driver).drizzle(server.url, config)
       onTestFinished(() => root.$client.end().then(() => server.stop()))
       await root.execute("CREATE TABLE grants AS SELECT 'old' AS id")
       const ormAdapter = drizzleAdapter(root, sql)
       const inbox = createInbox({ pool: root.$client, schema: 'billonce', ormAdapter, onError() {} })
 
-      const workingWrites: Record<string, () => PromiseLike<unknown>> = {}
+      const workingQueries: Record<string, () => PromiseLike<unknown>> = {}
+      let duringRollback: Promise<unknown> | undefined
       const response = await inbox.once(createRequest(), { account: 'ada' }, async ({ db }) => {
         const row = { id: 'new' }
         const prepared = db.insert(grants).values(row).prepare('grant')
         const nested = await db.transaction(async (inner) => inner)
         const inserted = db.$with('inserted').as(db.insert(grants).values(row).returning())
-        const writes = {
+        const queries = {
           insert: () => db.insert(grants).values(row),
           update: () => db.update(grants).set(row),
           delete: () => db.delete(grants),
           execute: () => db.execute(sql`INSERT INTO grants VALUES ('new')`),
           with: () => db.with(inserted).select().from(inserted),
+          relational: () => db.query.grants.findMany(),
           prepared: () => prepared.execute(),
           nested: () => nested.insert(grants).values(row),
         }
-        for (const write of Object.values(writes)) await write()
+        for (const query of Object.values(queries)) await query()
 
-        Object.assign(workingWrites, writes)
+        Object.assign(workingQueries, queries)
+        duringRollback = Promise.allSettled([setImmediate().then(queries.insert)])
         return await end()
       })
 
       expect(response.status).toBe(status)
-      expect(Object.keys(workingWrites)).toHaveLength(7)
-      for (const [name, write] of Object.entries(workingWrites))
-        await expect(Promise.resolve(write()), name).rejects.toMatchObject({ cause: { fault: 'unavailable' } })
+      expect(await duringRollback).toMatchObject([{ status: 'rejected' }])
+      expect(Object.keys(workingQueries)).toHaveLength(8)
+      for (const [name, query] of Object.entries(workingQueries))
+        await expect(Promise.resolve(query()), name).rejects.toMatchObject({ cause: { fault: 'unavailable' } })
       expect(await root.select().from(grants)).toEqual([{ id: 'old' }])
     })
   })

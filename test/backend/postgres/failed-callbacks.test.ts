@@ -109,6 +109,7 @@ describe('statement_timeout', () => {
 
   test.each([
     { driver: 'pg', config: {}, inside: '1min', outside: '0' },
+    { driver: 'pg', config: { idle_in_transaction_session_timeout: 30_000 }, inside: '1min', outside: '0' },
     { driver: 'Drizzle', config: {}, inside: '1min', outside: '0' },
     { driver: 'pg', config: { statement_timeout: 300_000 }, inside: '5min', outside: '5min' },
     { driver: 'Drizzle', config: { statement_timeout: 300_000 }, inside: '5min', outside: '5min' },
