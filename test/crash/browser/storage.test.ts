@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { enginesOfRun } from '../../support/browsers.ts'
+import { engines, enginesOfRun } from '../../support/browsers.ts'
 import type { Engine } from '../../support/browsers.ts'
 import { connectDevTools, devToolsArgs } from '../../support/devtools.ts'
 import { openRealBrowser, RealBrowser } from '../../support/real-browser.ts'
@@ -190,6 +190,40 @@ describe('chromium with a storage quota', () => {
     })
     expect(await browser.run(charge, { operationId: 'order-2' })).toMatchObject({ status: 'succeeded', durable: true })
     expect(receiver.ledger.effects).toHaveLength(2)
+  })
+})
+
+// Firefox fails the request that exceeds the quota, whereas Chromium fails the commit.
+describe.runIf(engines.includes('firefox'))('firefox with a storage quota', { tags: 'full' }, () => {
+  test('fails a write over the quota with fault full, and bills the writes beside it', async () => {
+    await using browser = new RealBrowser('firefox')
+    prefer(browser, `user_pref('dom.quotaManager.temporaryStorage.fixedLimit', 512)`) // KiB
+    await browser.launch()
+    const { ledger } = withReceiver(browser)
+
+    const results = await browser.run(async (page) => {
+      const { createBillingClient } = await page.billonce()
+      const { indexedDbJournal } = await page.indexeddb()
+      const billing = createBillingClient({
+        baseUrl: location.origin,
+        scope: 'org_42/test',
+        journal: indexedDbJournal(),
+      })
+      // Random, because Firefox compresses what it stores.
+      const large = Array.from({ length: 25_000 }, () => crypto.randomUUID()).join('')
+
+      // The first write may get a transaction of its own. The others queue behind it, and share one.
+      const calls = ['first', 'before', large, 'after'].map((description, index) =>
+        billing.charge({ amount: 5000, currency: 'usd', description }, { operationId: `order-${index}` }).then(
+          ({ status }) => status,
+          (error: unknown) => (error as { fault: string }).fault,
+        ),
+      )
+      return await Promise.all(calls)
+    })
+
+    expect(results).toEqual(['succeeded', 'succeeded', 'full', 'succeeded'])
+    expect(ledger.effects).toHaveLength(3)
   })
 })
 
