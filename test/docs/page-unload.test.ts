@@ -1,0 +1,177 @@
+/** Runs the `pagehide` recipe of docs/offline-reference.md in real tabs of Chromium. */
+import { createFakeApi } from 'billonce/testing'
+import { build } from 'esbuild'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { findBrowser } from '../support/browsers.ts'
+import { repositoryRoot } from '../support/bundle.ts'
+import { connectDevTools, devToolsArgs } from '../support/devtools.ts'
+import { openRealBrowser } from '../support/real-browser.ts'
+import { blocksOf, textOf } from './markdown.ts'
+
+const PATIENCE = { timeout: 30_000 }
+const RECIPE = blocksOf(textOf('docs/offline-reference.md'), 'js').find(({ code }) => code.includes('saveSlice'))
+/** The test drives the recipe's clock and timer, so that quantities are exact. billonce keeps the real ones. */
+const APP = `
+  import { createBillingClient } from 'billonce'
+  import { indexedDbJournal } from 'billonce/stores/indexeddb'
+  const journal = indexedDbJournal()
+  const customer = new URLSearchParams(location.search).get('user')
+  const scope = customer + '/live'
+  const credentials = { authorization: 'Bearer ' + customer }
+  const billing = createBillingClient({ baseUrl: location.origin, scope, credentials, journal, operationIds: 'local' })
+  billing.start()
+
+  globalThis.nowMs = 0
+  const performance = { now: () => nowMs }
+  const setInterval = (callback, ms) => (globalThis.tick = () => ((nowMs += ms), callback()))
+  ${RECIPE?.code}
+
+  globalThis.countOpen = async () => (await journal.list({}, 100)).entries.filter(({ state }) => state !== 'succeeded').length
+  countOpen().then(() => (globalThis.isReady = true))`
+
+/** Runs in a page: keeps a transaction open, so that no tab can store a write until the event `release`. */
+function blockJournal(): Promise<unknown> {
+  return new Promise((resolve) => {
+    const opening = indexedDB.open('billonce:journal')
+    opening.onsuccess = () => {
+      const store = opening.result.transaction('entries', 'readwrite').objectStore('entries')
+      const keepBusy = (): void => store.count().addEventListener('success', keepBusy)
+      addEventListener('release', () => store.transaction.abort(), { once: true })
+      store.count().onsuccess = () => resolve(keepBusy())
+    }
+  })
+}
+
+async function setUp() {
+  const api = createFakeApi()
+  const browser = await openRealBrowser('chromium', devToolsArgs)
+  onTestFinished(() => browser.close())
+  const tools = await connectDevTools(browser.profile)
+  onTestFinished(() => tools[Symbol.dispose]())
+
+  const { outputFiles } = await build({
+    stdin: { contents: APP, resolveDir: repositoryRoot },
+    conditions: ['billonce-source'],
+    bundle: true,
+    write: false,
+  })
+  const serve = (path: string, type: string, body = '') =>
+    browser.handle(path, () => new Response(body, { headers: { 'content-type': type } }))
+  serve('/app', 'text/html', '<script src="app.js"></script>')
+  serve('/app.js', 'text/javascript', outputFiles[0]?.text)
+  serve('/away', 'text/html')
+  browser.handle('/v1/', (request) => api.fetch(request))
+
+  async function openTab(user: string) {
+    const { targetId } = await tools.send('Target.createTarget', { url: `${browser.origin}/app?user=${user}` })
+    const { sessionId } = await tools.send<{ sessionId: string }>('Target.attachToTarget', { targetId, flatten: true })
+    async function run(expression: string): Promise<unknown> {
+      type Evaluated = { result: { value: unknown } }
+      return (await tools.send<Evaluated>('Runtime.evaluate', { expression, awaitPromise: true }, sessionId)).result
+        .value
+    }
+    const waitFor = (condition: string) => expect.poll(() => run(condition), PATIENCE).toBe(true)
+    await waitFor('isReady && !document.hidden')
+
+    return {
+      run,
+      waitFor,
+      async navigate(path: string) {
+        await tools.send('Page.navigate', { url: browser.origin + path }, sessionId)
+        await waitFor(`location.pathname === '${path}'`)
+      },
+      async kill() {
+        await tools.send('Inspector.enable', {}, sessionId)
+        // The tab dies before it can respond.
+        tools.send('Page.crash', {}, sessionId).catch(() => {})
+        await expect.poll(() => tools.seen('Inspector.targetCrashed'), PATIENCE).toHaveLength(1)
+      },
+      waitUntilSent: () => waitFor('countOpen().then((count) => count === 0)'),
+    }
+  }
+
+  return {
+    openTab,
+    block: () => browser.run(blockJournal),
+    release: () => browser.run(() => dispatchEvent(new Event('release'))),
+    waitForSlices: (count: number) => expect.poll(() => browser.run(() => localStorage.length), PATIENCE).toBe(count),
+    listBilled: () =>
+      api.ledger.effects
+        .map(({ key }) => JSON.parse(api.ledger.requests.find((request) => request.key === key)?.body ?? '{}'))
+        .map(({ customer, quantity }) => `${customer} ${quantity}`)
+        .toSorted(),
+  }
+}
+
+describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () => {
+  test('is billed once after the user navigates away and returns', { tags: 'full' }, async () => {
+    const { openTab, waitForSlices, listBilled } = await setUp()
+    for (const ms of [1000, 2000, 3000]) {
+      const tab = await openTab('ada')
+      await tab.run(`nowMs += ${ms}`)
+      await tab.navigate('/away')
+    }
+
+    const next = await openTab('ada')
+    await expect.poll(listBilled, PATIENCE).toHaveLength(3)
+    await waitForSlices(0)
+    await next.waitUntilSent()
+    expect(listBilled()).toEqual(['ada 1000', 'ada 2000', 'ada 3000'])
+  })
+
+  test('survives a tab that is killed before the journal has it', { tags: 'full' }, async () => {
+    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+    const tab = await openTab('ada')
+    await block()
+    await tab.run('tick(); nowMs += 500')
+    await waitForSlices(1)
+    await tab.kill()
+    await release()
+    expect(listBilled()).toEqual([])
+
+    const next = await openTab('ada')
+    await waitForSlices(0)
+    await next.waitUntilSent()
+    expect(listBilled()).toEqual(['ada 60000'])
+  })
+
+  test('is billed once if a hidden and a visible tab both record it', { tags: 'full' }, async () => {
+    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+    const hidden = await openTab('ada')
+    await hidden.run('nowMs += 1000')
+    const visible = await openTab('ada')
+    await expect.poll(listBilled, PATIENCE).toEqual(['ada 1000'])
+    await waitForSlices(0)
+
+    await block()
+    await visible.run('tick(); tick()')
+    await hidden.waitFor('localStorage.length === 2')
+    await hidden.run('tick()')
+    await release()
+
+    await waitForSlices(0)
+    for (const tab of [hidden, visible]) await tab.waitUntilSent()
+    expect(listBilled()).toEqual(['ada 1000', 'ada 60000', 'ada 60000'])
+  })
+
+  test('waits for its own user while another one is signed in', async () => {
+    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+    const ada = await openTab('ada')
+    await block()
+    await ada.run('nowMs += 1000')
+    await ada.navigate('/away')
+    await waitForSlices(1)
+    await release()
+
+    const bob = await openTab('bob')
+    await bob.run('tick()')
+    await expect.poll(listBilled, PATIENCE).toContain('bob 60000')
+    await bob.waitUntilSent()
+    expect(listBilled()).toEqual(['bob 60000'])
+
+    const adaAgain = await openTab('ada')
+    await waitForSlices(0)
+    await adaAgain.waitUntilSent()
+    expect(listBilled()).toEqual(['ada 1000', 'bob 60000'])
+  })
+})
