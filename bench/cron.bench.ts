@@ -12,7 +12,7 @@ import { mongoJournal } from 'billonce/stores/mongodb'
 import mongoose from 'mongoose'
 import pg from 'pg'
 import { forEachConcurrent } from '../src/core/async.ts'
-import { MAX_REST_MS, REST_SHARE_OF_AGE } from '../src/core/model/form-rest.ts'
+import { MAX_SESSION_BACKOFF_MS, BACKOFF_SHARE_OF_AGE } from '../src/core/model/session-backoff.ts'
 import { DAY_MS, MINUTE_MS } from '../src/core/model/time.ts'
 import { startMongod } from '../test/support/mongodb.ts'
 import { startPostgres } from '../test/support/postgres.ts'
@@ -41,7 +41,7 @@ async function fill(journal: JournalStore): Promise<string[]> {
   const due: string[] = []
   const forms = Array.from({ length: SESSIONS }, (_, index) => {
     const ageMs = (MAX_AGE_MS * (SESSIONS - index)) / SESSIONS
-    const restMs = Math.min(ageMs * REST_SHARE_OF_AGE, MAX_REST_MS)
+    const restMs = Math.min(ageMs * BACKOFF_SHARE_OF_AGE, MAX_SESSION_BACKOFF_MS)
     const sinceLookUpMs = Math.ceil(random() * Math.ceil(restMs / INTERVAL_MS)) * INTERVAL_MS
     if (sinceLookUpMs >= restMs) due.push(`order_${index}`)
     return buildForm(`order_${index}`, ageMs + sinceLookUpMs, sinceLookUpMs)

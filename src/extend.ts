@@ -28,7 +28,7 @@ export type {
   StorageReport,
   Taking,
 } from './core/journal/store.ts'
-export type { Asked, Dialect, DialectLookUp, LookedUp } from './core/receiver/dialect.ts'
+export type { Asked, Dialect, DialectLookUp, LookedUp } from './core/billing-api/dialect.ts'
 export type { Evidence, EvidenceRecord, EvidenceSource, Finding } from './core/model/evidence.ts'
 export type { EvidenceRefusal, LookUpRules } from './core/model/judgement.ts'
 export type {

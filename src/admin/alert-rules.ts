@@ -5,7 +5,7 @@ import { isRenewalEntry, listRenewalProblems } from '../addons/stripe/renewals/s
 import { isCheckoutTry } from '../core/model/checkout-try.ts'
 import { isDeliverable, isFinal, isInDoubt, isWindowOver } from '../core/model/entry.ts'
 import type { Acknowledgment, Contradiction, JournalEntry } from '../core/model/entry.ts'
-import { decideHandling, isUnhandled } from '../core/model/handler-duty.ts'
+import { decideHandling, isUnhandled } from '../core/model/handler-state.ts'
 import { DAY_MS } from '../core/model/time.ts'
 
 /**
@@ -112,7 +112,7 @@ const MAX_TRY_PROCESSING_MS = 3 * DAY_MS
 const MAX_SESSION_OPEN_MS = 3 * DAY_MS
 /**
  * How long a checkout's try may wait for 3-D Secure before it raises an alert. A challenge expires within minutes, so by
- * then its look-ups are failing, even if only a daily cron job makes them. The shopper may have paid.
+ * then its look-ups are failing, even if only a daily cron job makes them. The customer may have paid.
  */
 const MAX_CHALLENGE_MS = 3 * DAY_MS
 
@@ -267,7 +267,7 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
   if (entry.state === 'accepted') {
     const { progress: detail } = entry
     if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
-    // A shopper may leave her try at any point, even before its link has come.
+    // A customer may leave her try at any point, even before its link has come.
     if (isCheckoutTry(entry))
       return [{ reason: 'action-required', detail, sinceMs: (entry.notes?.unpaidAtMs ?? namedAtMs) + MAX_CHALLENGE_MS }]
     // Once a caller has received the link, the customer may simply have abandoned the payment.

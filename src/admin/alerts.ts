@@ -42,7 +42,7 @@ export interface EntryAlert extends Problem, Amounts {
   readonly code?: string
   /** Set if this journal has never sent the write. Another device or a lost journal may have. */
   readonly neverSent?: true
-  /** @internal For the command line, which must not advise billing a shopper's try. */
+  /** @internal For the command line, which must not advise billing a customer's try. */
   readonly isCheckoutTry?: true
   /** With `expired`, `rejected` and `unknown`: why {@link retryAll} would skip the entry. Empty if it would send it. */
   readonly retryObstacles?: readonly RetryObstacle[]

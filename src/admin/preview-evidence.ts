@@ -28,12 +28,12 @@ export function assertTakesEvidence(entry: JournalEntry, evidence: EvidenceSourc
  * @throws {EvidenceRefusedError} the evidence is not acceptable, or not yet
  */
 export async function simulateEvidence(
-  { journal, receiver }: WriteContext,
+  { journal, billingApi }: WriteContext,
   entry: JournalEntry,
   evidence: Evidence,
 ): Promise<JournalEntry> {
   const nowMs = journal.clock.nowMs()
-  const rules = getEvidenceRules({ journal, receiver }, entry)
+  const rules = getEvidenceRules({ journal, billingApi }, entry)
   const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
   const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, nowMs)
   if ('refuse' in judgement) {

@@ -185,7 +185,7 @@ export async function retryAll(source: BillingClient | Tenants, options: RetryAl
 
   const send = async (entry: JournalEntry): Promise<void> => {
     const scoped = context.forScope(entry.scope)
-    const release = await brake.admit(entry, scoped.receiver)
+    const release = await brake.admit(entry, scoped.billingApi)
     const turn = release && (await pacer.waitForTurn(entry, journal))
     if (isOver()) return release?.(undefined)
 

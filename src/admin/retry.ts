@@ -29,7 +29,7 @@ import { deriveKey, isSameOperation } from '../core/model/key.ts'
 import type { Outcome } from '../core/model/outcome.ts'
 import { MINUTE_MS } from '../core/model/time.ts'
 import { advance, reopenByDecision } from '../core/model/transitions.ts'
-import type { Dialect } from '../core/receiver/dialect.ts'
+import type { Dialect } from '../core/billing-api/dialect.ts'
 import { listRetryObstacles } from './alert-rules.ts'
 import type { RetryObstacle } from './alert-rules.ts'
 import { requireEntry } from './source.ts'
@@ -126,16 +126,16 @@ export function readDecision({ by, why, notSentElsewhere = false }: RetryDecisio
 
 /** Like `listRetryObstacles`, for this client and this decision. */
 export function listObstacles(
-  { journal, receiver }: WriteContext,
+  { journal, billingApi }: WriteContext,
   entry: JournalEntry,
   revisions: readonly JournalEntry[],
   { notSentElsewhere }: RetryDecision,
 ): RetryObstacle[] {
   const obstacles = listRetryObstacles(entry, revisions, journal.clock.nowMs())
-  const isShared = resolveNames(receiver, entry.window.names) === 'shared'
+  const isShared = resolveNames(billingApi, entry.window.names) === 'shared'
   // Some runtimes resend a request by themselves, which is like a second device.
   if (entry.state === 'rejected' && !entry.rejection.behindKey && isShared) obstacles.push('may-be-sent-elsewhere')
-  if (!receiver.findDialect(entry) || !receiver.findDefinition(entry)) obstacles.push('not-configured')
+  if (!billingApi.findDialect(entry) || !billingApi.findDefinition(entry)) obstacles.push('not-configured')
   return obstacles.filter((obstacle) => obstacle !== 'may-be-sent-elsewhere' || !notSentElsewhere)
 }
 
@@ -211,12 +211,12 @@ async function retryByRef(
  * @throws {JournalUnavailableError} the journal failed
  */
 export async function openRetry<Obstacle>(
-  { journal, receiver }: WriteContext,
+  { journal, billingApi }: WriteContext,
   target: JournalEntry,
   { decision, findObstacle }: RetryRules<Obstacle>,
   calledAtMs: () => number,
 ): Promise<OpenedRetry<Obstacle>> {
-  // The shopper may have read that this card was not charged, and paid in another way.
+  // The customer may have read that this card was not charged, and paid in another way.
   if (isCheckoutTry(target)) return { kind: 'refused', obstacle: 'not-retryable', entry: target }
 
   const { clock } = journal
@@ -234,7 +234,7 @@ export async function openRetry<Obstacle>(
     const latest = revisions.at(-1)
     if (!entry || !latest) return { kind: 'refused', obstacle: 'not-retryable', entry: target }
 
-    const dialect = receiver.findDialect(entry)
+    const dialect = billingApi.findDialect(entry)
     if (!dialect) return { kind: 'refused', obstacle: findObstacle(entry, revisions) ?? 'not-configured', entry }
     // Another client has just reopened the entry or opened its next revision: deliver that one.
     if (isDeliverable(latest) && (latest === entry ? decision : latest.revision === entry.revision + 1))
@@ -242,7 +242,7 @@ export async function openRetry<Obstacle>(
     const obstacle = findObstacle(entry, revisions)
     if (obstacle) return { kind: 'refused', obstacle, entry: latest }
 
-    const sendBeforeAtMs = renewSendBefore(entry, calledAtMs(), receiver.definitions.get(entry.kind)?.sendBeforeMs)
+    const sendBeforeAtMs = renewSendBefore(entry, calledAtMs(), billingApi.definitions.get(entry.kind)?.sendBeforeMs)
     const notes = createRetryNotes(entry, decision)
     if (decision && !isDecisionStored) {
       const nowMs = clock.nowMs()
@@ -268,7 +268,7 @@ export async function openRetry<Obstacle>(
       ...entry,
       revision,
       idempotencyKey: undefined,
-      names: resolveNames(receiver, entry.window.names),
+      names: resolveNames(billingApi, entry.window.names),
       reopen: false,
       keepsRejections: dialect.keepsRejections(entry.kind),
       takesByName: dialect.takesByName,

@@ -14,8 +14,8 @@ import {
   LEASE_SLACK_MS,
   MAX_BACKEND_ATTEMPTS,
 } from '../core/model/retry-defaults.ts'
-import { toStatusPath } from '../core/receiver/backend.ts'
-import * as rules from '../core/receiver/backend-try.ts'
+import { toStatusPath } from '../core/billing-api/backend.ts'
+import * as rules from '../core/billing-api/backend-try.ts'
 import { retryUntilDone } from '../core/retry.ts'
 import { createRuntime } from '../core/runtime.ts'
 import { send } from '../core/transport/exchange.ts'

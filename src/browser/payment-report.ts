@@ -3,8 +3,8 @@ import type { JsonObject, JsonValue } from '../core/model/json.ts'
 import { readActionUrl } from '../core/model/outcome.ts'
 import type { Reply } from '../core/model/reply.ts'
 import type { Verdict } from '../core/model/verdict.ts'
-import { REFUSAL_CODES } from '../core/receiver/backend-error.ts'
-import { readBackendBody } from '../core/receiver/backend-try.ts'
+import { REFUSAL_CODES } from '../core/billing-api/backend-error.ts'
+import { readBackendBody } from '../core/billing-api/backend-try.ts'
 
 /** Why the backend does not take a payment. The same as `RefusalCode` of `billonce/stripe`. */
 export type PaymentRefusalCode = 'price-changed' | 'canceled' | 'too-many-tries' | 'not-possible' | 'other-payment'

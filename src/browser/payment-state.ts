@@ -1,9 +1,9 @@
 /** A checkout page's options, and the state that it displays as a pure function of what it knows. */
 import type { JournalStore } from '../core/journal/store.ts'
 import { writeLog } from '../core/model/logger.ts'
-import { formatAmount } from '../core/receiver/backend.ts'
-import { DECLINE_CODES } from '../core/receiver/backend-error.ts'
-import type { PaymentDeclineCode } from '../core/receiver/backend-error.ts'
+import { formatAmount } from '../core/billing-api/backend.ts'
+import { DECLINE_CODES } from '../core/billing-api/backend-error.ts'
+import type { PaymentDeclineCode } from '../core/billing-api/backend-error.ts'
 import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
 
 export type { PaymentDeclineCode }

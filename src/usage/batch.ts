@@ -2,9 +2,9 @@
  * `billonce/batch`: combines concurrent writes into one request, for servers that support batches. Each write keeps its
  * own entry, attempts and outcome.
  */
-import type { BatchItem, BatchReply, BatchRules, ItemReply } from '../core/receiver/dialect.ts'
+import type { BatchItem, BatchReply, BatchRules, ItemReply } from '../core/billing-api/dialect.ts'
 import type { Transport } from '../core/transport/transport.ts'
-import { isHostError } from '../core/receiver/host-error.ts'
+import { isHostError } from '../core/billing-api/host-error.ts'
 import { readLimitedBody } from '../core/transport/response.ts'
 import { createTransport } from '../core/transport/transport.ts'
 import { mustBe } from '../core/errors.ts'

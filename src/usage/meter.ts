@@ -308,7 +308,7 @@ class Counter {
     const draft = this.#client.createDraft(params, operationId)
     const entry = stored?.entry ?? { ...initEntry(draft, nowMs), version: 0, nextAttemptAtMs: nowMs + flushEveryMs }
     const next = updateUnsentRequest(entry, draft, nowMs, isLast ? nowMs : undefined)
-    this.#journal.setDuty(stored?.entry, next)
+    this.#journal.setHandlerState(stored?.entry, next)
     return { entry: next, params, counts, isLast }
   }
 
@@ -324,7 +324,7 @@ class Counter {
     if (!this.#inDoubt) return false
     const { entry } = this.#stored ?? this.#inDoubt
     const nowMs = this.#journal.clock.nowMs()
-    // The canceled entry is no write of the application, so it has no duty for `onSettled`.
+    // The canceled entry is no write of the application, so it has no handler state for `onSettled`.
     const before = this.#stored
       ? updateUnsentRequest(entry, entry, nowMs)
       : { ...advance(entry, { kind: 'canceled', by: 'caller' }, nowMs), version: 1, notes: undefined }

@@ -29,22 +29,22 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
       const responses = servers.flatMap(({ click }) => DEVICES.map(() => click(`click-${clicks++}`, { order, amount })))
       return [...new Set(await Promise.all(responses))]
     }
-    const listForms = (order: string, amount: number): string[] =>
+    const listSessions = (order: string, amount: number): string[] =>
       shop.provider
         .findByOrder(order)
         .filter((form) => form.amount === amount)
         .map(({ id }) => `form ${id}`)
-    return { ...shop, servers, clickAll, listForms }
+    return { ...shop, servers, clickAll, listSessions }
   }
 
   test('racing clicks get one form for each price, also after the cart has changed back', async () => {
-    const { provider, amounts, clickAll, listForms, listAlerts } = await setUp()
+    const { provider, amounts, clickAll, listSessions, listAlerts } = await setUp()
     await Promise.all(
       ORDERS.map(async (order) => {
         for (const amount of [AMOUNT, OTHER_AMOUNT, AMOUNT]) {
           amounts.set(order, amount)
           const responses = await clickAll(order, amount)
-          expect(responses).toEqual(listForms(order, amount))
+          expect(responses).toEqual(listSessions(order, amount))
         }
       }),
     )
@@ -52,7 +52,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
   })
 
   test('a cart that changes during the clicks gets one form for each price', { tags: 'full' }, async () => {
-    const { provider, amounts, handedOut, clickAll, listForms, listStored } = await setUp()
+    const { provider, amounts, handedOut, clickAll, listSessions, listStored } = await setUp()
     const prices = [AMOUNT, OTHER_AMOUNT]
     await Promise.all(
       ORDERS.map(async (order, index) => {
@@ -68,7 +68,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
         for (const amount of prices) {
           amounts.set(order, amount)
           const responses = await clickAll(order, amount)
-          expect(responses).toEqual(listForms(order, amount))
+          expect(responses).toEqual(listSessions(order, amount))
         }
       }),
     )

@@ -143,7 +143,7 @@ test('the journal cannot send, the receiver cannot store, and the model can do n
   const shared = [...model, 'core/async.ts', 'core/backoff.ts', 'core/events.ts', 'core/runtime']
   expect(findViolations(['core/model/'], (to) => isIn(to, model))).toEqual([])
   expect(findViolations(['core/journal/'], (to) => isIn(to, ['core/journal/', ...shared]))).toEqual([])
-  const sending = ['core/receiver/', 'core/transport/']
+  const sending = ['core/billing-api/', 'core/transport/']
   expect(findViolations(sending, (to) => isIn(to, [...sending, ...shared]))).toEqual([])
 })
 
@@ -214,7 +214,7 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'core/scheduler/',
     'core/settled/',
     'core/client/call-runner.ts',
-    'core/receiver/',
+    'core/billing-api/',
     'admin/prune.ts',
     'admin/retry.ts',
     'admin/health.ts',
@@ -228,7 +228,9 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     'addons/stripe/api/form.ts',
     'core/transport/lazy-body',
   ]
-  for (const path of listSources().filter((file) => isIn(file, deterministic) && file !== 'core/receiver/probe.ts')) {
+  for (const path of listSources().filter(
+    (file) => isIn(file, deterministic) && file !== 'core/billing-api/probe.ts',
+  )) {
     const file = parse(path)
     const visit = (node: ts.Node): void => {
       const name =

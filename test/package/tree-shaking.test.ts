@@ -35,7 +35,7 @@ test.each<[name: string, allowed: RegExp]>([
   ['randomOperationId', /^(?:core\/(?:errors|model\/)|uuid\/)/],
   ['defineWrite', /^core\/(?:errors|model\/)/],
   ['InvalidInputError', /^core\/errors/],
-  ['standard', /^core\/(?:errors|model\/|receiver\/)/],
+  ['standard', /^core\/(?:errors|model\/|billing-api\/)/],
   ['memoryJournal', /^core\/(?:errors|model\/|journal\/)/],
 ])('%s alone bundles only the folders that it needs', async (name, allowed) => {
   const modules = await listBundledModules(`{ ${name} }`)
@@ -56,7 +56,7 @@ test('the client bundles the IndexedDB journal, but no other journal, feature mo
   const modules = await listBundledModules('{ createBillingClient }')
   expect(modules).toEqual(expect.arrayContaining(['core/client/client.ts', 'core/journal/indexeddb/journal.ts']))
   const others =
-    /^(?:core\/client\/(?:request-isolator|workerd\.ts)|core\/journal\/(?:memory|sql|rows|default-n)|core\/receiver\/api-|core\/model\/(?:json-write|path-template)|addons\/|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
+    /^(?:core\/client\/(?:request-isolator|workerd\.ts)|core\/journal\/(?:memory|sql|rows|default-n)|core\/billing-api\/api-|core\/model\/(?:json-write|path-template)|addons\/|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
   expect(modules.filter((path) => others.test(path))).toEqual([])
 })
 
@@ -80,8 +80,8 @@ test.each([
 ])('%s bundles no warning about the set-up', async (name, entry) => {
   const withWarnings = [
     'core/delivery/setup-warnings.ts',
-    'core/receiver/api-response.ts',
-    'core/receiver/credentials.ts',
+    'core/billing-api/api-response.ts',
+    'core/billing-api/credentials.ts',
   ]
   expect(await listBundledModules('{ apiDialect, createBillingClient }')).toEqual(expect.arrayContaining(withWarnings))
 

@@ -11,7 +11,7 @@ import { advance } from '../../core/model/transitions.ts'
 import type { EntryDraft, JournalEntry } from '../../core/model/entry.ts'
 import { findDifferingFields } from '../../core/model/fingerprint.ts'
 import type { IdempotencyKey, OperationId } from '../../core/model/key.ts'
-import { describeCallbackError } from '../../core/receiver/credentials.ts'
+import { describeCallbackError } from '../../core/billing-api/credentials.ts'
 import { raceDeadline } from '../../core/async.ts'
 import { SDK_KIND, WAS_REJECTED } from './dialect.ts'
 import type { SdkWrite } from './request.ts'
@@ -26,7 +26,7 @@ export async function deliverSdkWrite(
   parts: ClientInternals,
   write: SdkWrite,
 ): Promise<{ entry: JournalEntry; hint: string | undefined }> {
-  const { calls, deliveries, journal, receiver } = parts
+  const { calls, deliveries, journal, billingApi } = parts
   calls.assertOpen()
   const patience = calls.createBudget(undefined, write.signal)
 
@@ -46,7 +46,7 @@ export async function deliverSdkWrite(
     }
   } else journal.emit(entry, { type: 'answered', state: entry.state })
 
-  const hint = receiver.explainMissingCredentials(entry) ?? receiver.explainLastAttempt(entry)
+  const hint = billingApi.explainMissingCredentials(entry) ?? billingApi.explainLastAttempt(entry)
   // The SDK is about to report a failure, so cancel the unsent write. Otherwise `start()` would send it later.
   if (entry.state === 'pending')
     entry = await journal.change(entry, (now, nowMs) => advance(now, { kind: 'canceled', by: 'caller' }, nowMs))
@@ -56,7 +56,7 @@ export async function deliverSdkWrite(
   // reused the key with corrected parameters.
   assertSameSdkRequest(parts, entry, write)
 
-  if (entry.state === 'unknown' && receiver.findDialect(entry)?.lookUp)
+  if (entry.state === 'unknown' && billingApi.findDialect(entry)?.lookUp)
     entry =
       (await raceDeadline(journal.clock, lookUpSdkWrite(parts, entry), patience.deadlineAtMs, write.signal)) ?? entry
 
@@ -85,9 +85,9 @@ async function openSdkEntry(parts: ClientInternals, write: SdkWrite): Promise<Jo
   return entry
 }
 
-function createSdkDraft({ journal, receiver, settings: { dialect } }: ClientInternals, write: SdkWrite): EntryDraft {
+function createSdkDraft({ journal, billingApi, settings: { dialect } }: ClientInternals, write: SdkWrite): EntryDraft {
   const { key, method, path, contentType, body, frozen, fingerprint, retentionMs = Infinity } = write
-  const { longestRequestMs, window } = receiver.getFacts(SDK_KIND)
+  const { longestRequestMs, window } = billingApi.getFacts(SDK_KIND)
   const lengthMs = Math.min(window.lengthMs, Math.max(0, retentionMs - window.marginMs))
 
   return {
@@ -171,7 +171,7 @@ function assertSameSdkRequest({ journal }: ClientInternals, entry: JournalEntry,
 /** Asks the provider about a write whose outcome is unknown. If the lookup fails, returns the entry unchanged. */
 async function lookUpSdkWrite(parts: ClientInternals, entry: JournalEntry): Promise<JournalEntry> {
   try {
-    const answer = await parts.receiver.lookUp(entry)
+    const answer = await parts.billingApi.lookUp(entry)
     return answer.found === 'unclear' ? entry : await applyEvidence(parts, entry, answer)
   } catch (error) {
     parts.journal.emit(entry, { type: 'look-up-failed', hint: describeCallbackError('lookUp', error) })

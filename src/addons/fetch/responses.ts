@@ -5,8 +5,8 @@ import type { BillingErrorDetails } from '../../core/errors.ts'
 import { toEntryGlimpse } from '../../core/model/entry.ts'
 import type { JournalEntry, SucceededEntry } from '../../core/model/entry.ts'
 import { isClientError } from '../../core/model/reply.ts'
-import { isHostError } from '../../core/receiver/host-error.ts'
-import type { ResponseText } from '../../core/receiver/json-body.ts'
+import { isHostError } from '../../core/billing-api/host-error.ts'
+import type { ResponseText } from '../../core/billing-api/json-body.ts'
 import { readLimitedBody } from '../../core/transport/response.ts'
 import type { Transport } from '../../core/transport/transport.ts'
 import type { SdkApi, SdkErrorKind } from './providers.ts'
@@ -149,7 +149,7 @@ export async function buildSdkResponse(
 
 /** Fetches the current state of the object that a write created. Returns `undefined` if that is not possible. */
 async function refetchObject(
-  { receiver }: ClientInternals,
+  { billingApi }: ClientInternals,
   api: SdkApi,
   entry: SucceededEntry,
   write: SdkWrite,
@@ -157,10 +157,10 @@ async function refetchObject(
   const { id } = entry.receipt
   const path = id === entry.key ? undefined : api.readPath?.(write.path, encodeURIComponent(id), write.body)
   if (!path) return undefined
-  const credentials = await receiver.getCredentials(entry)
+  const credentials = await billingApi.getCredentials(entry)
   if ('held' in credentials) return undefined
   const request = { method: 'GET', path, headers: write.frozen, body: null, contentType: null, keyHeader: null }
-  const reply = await receiver.send({ request, freshHeaders: credentials.headers })
+  const reply = await billingApi.send({ request, freshHeaders: credentials.headers })
   return reply !== 'not-sent' && reply.kind === 'http' && parseSdkReceipt(api, reply, entry.key)?.id === id
     ? reply.body
     : undefined

@@ -176,7 +176,7 @@ function createPayments<Tx>(
     // Time out before the browser does. If Stripe is still working by then, we retry with the same idempotency key.
     retry: { attemptTimeoutMs: 10_000 },
   })
-  const { journal, receiver, calls } = getInternals(client)
+  const { journal, billingApi, calls } = getInternals(client)
   const { clock } = journal
 
   // Subscribe to the client only once we have a listener, because the journal builds no events without subscribers.
@@ -195,7 +195,7 @@ function createPayments<Tx>(
   }
   const callbacks = { ...(options as Callbacks), onError }
 
-  const stripe = new StripeApi({ receiver, secretKey, returnUrl, events })
+  const stripe = new StripeApi({ billingApi, secretKey, returnUrl, events })
   const renewal = settings && { settings, store: new RenewalStore(journal) }
   const base = new PaymentCallbacks(journal, stripe, callbacks)
   const source = renewal ? new RenewalCallbacks(base, renewal.store, stripe, renewal.settings) : base

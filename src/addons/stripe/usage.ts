@@ -7,8 +7,8 @@ import type { JsonObject, JsonValue } from '../../core/model/json.ts'
 import { readTimeMs } from '../../core/model/timestamp.ts'
 import { isJsonObject } from '../../core/model/json.ts'
 import type { Receipt } from '../../core/model/verdict.ts'
-import type { Dialect } from '../../core/receiver/dialect.ts'
-import { standard } from '../../core/receiver/standard.ts'
+import type { Dialect } from '../../core/billing-api/dialect.ts'
+import { standard } from '../../core/billing-api/standard.ts'
 import { API_VERSION, encodeForm, FORM_CONTENT_TYPE } from './api/form.ts'
 
 export interface StripeUsageOptions {

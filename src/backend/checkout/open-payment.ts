@@ -2,12 +2,12 @@
 import { raceDeadline } from '../../core/async.ts'
 import { recordLookUp } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
-import { awaitsDecision, isCheckoutTry, isLostForm, rejectUnprocessed } from '../../core/model/checkout-try.ts'
+import { awaitsDecision, isCheckoutTry, isLostSession, rejectUnprocessed } from '../../core/model/checkout-try.ts'
 import { isDeliverable } from '../../core/model/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
 import { HOUR_MS } from '../../core/model/time.ts'
 import { advance } from '../../core/model/transitions.ts'
-import { applyLookUpToTry } from '../../core/receiver/try-look-up.ts'
+import { applyLookUpToTry } from '../../core/billing-api/try-look-up.ts'
 
 /** Between two look-ups of a try, and between two of its resends, however often pages ask. */
 const MIN_INTERVAL_MS = 3000
@@ -18,10 +18,10 @@ export const MAX_STEP_MS = 8000
 
 /** What a look-up has shown beyond what the journal now holds. */
 export type LookUpResult =
-  /** `isNotFound`: the provider has responded with 400 or 404, as for a form that is too old to look up. */
+  /** `isNotFound`: the provider has responded with 400 or 404, as for a session that is too old to look up. */
   | { readonly kind: 'no-answer'; readonly isNotFound?: boolean }
   | { readonly kind: 'answered' }
-  /** The journal keeps the first response, but the shopper may have passed 3-D Secure since. */
+  /** The journal keeps the first response, but the customer may have passed 3-D Secure since. */
   | ({ readonly kind: 'in-progress' } & Pick<AcceptedEntry, 'progress' | 'nextAction'>)
   /** The payment has ended, but that cannot be stored yet, or its receipt differs. */
   | { readonly kind: 'not-stored' }
@@ -31,7 +31,7 @@ const NO_ANSWER: LookUpResult = { kind: 'no-answer' }
 /** One look-up, which several requests may share. */
 export interface LookUp {
   readonly result: LookUpResult
-  /** It began before the request that asked for it, so the shopper may have paid since. */
+  /** It began before the request that asked for it, so the customer may have paid since. */
   readonly isOld: boolean
 }
 
@@ -52,7 +52,12 @@ export class RecentRequests {
 
   async lookUp(client: ClientInternals, entry: JournalEntry, ifRecent: IfRecent): Promise<LookUp> {
     const { clock, closing } = client.journal
-    if (entry.contradiction || awaitsDecision(entry) || entry.state === 'pending' || !client.receiver.findLookUp(entry))
+    if (
+      entry.contradiction ||
+      awaitsDecision(entry) ||
+      entry.state === 'pending' ||
+      !client.billingApi.findLookUp(entry)
+    )
       return { result: NO_ANSWER, isOld: false }
     const before = findRecent(this.#lookUps, entry.key, clock.monotonicMs())
     if (before && ifRecent === 'reuse') return { result: before.result ?? NO_ANSWER, isOld: true }
@@ -94,23 +99,23 @@ function findRecent<Recent extends { readonly atMs: number }>(
 }
 
 async function askProvider(client: ClientInternals, target: JournalEntry): Promise<LookUpResult> {
-  const { calls, handlers, journal, receiver } = client
-  const finding = await receiver.lookUp(target)
+  const { calls, handlers, journal, billingApi } = client
+  const finding = await billingApi.lookUp(target)
 
   if (finding.found === 'unclear') {
     const { open, reply } = finding
     if (reply?.status === 400 || reply?.status === 404) {
       // Mollie's 400 can be about the API key, and then says nothing about the payment.
-      const isNotFound = receiver.findDialect(target)?.correctResponse?.(reply).status !== 401
+      const isNotFound = billingApi.findDialect(target)?.correctResponse?.(reply).status !== 401
       return { kind: 'no-answer', isNotFound }
     }
 
-    // `classify` goes first, because a wrapper may change the link. Only `open` accepts a form without its link.
-    const classified = reply?.status === 200 ? receiver.classify(target, reply) : undefined
+    // `classify` goes first, because a wrapper may change the link. Only `open` accepts a session without its link.
+    const classified = reply?.status === 200 ? billingApi.classify(target, reply) : undefined
     const verdict = classified?.kind === 'accepted' ? classified : open
     if (!verdict) return NO_ANSWER
 
-    // That a form is unpaid is stored for its alert, which needs no write for each poll.
+    // That a session is unpaid is stored for its alert, which needs no write for each poll.
     if (journal.clock.nowMs() > (target.notes?.unpaidAtMs ?? target.namedAtMs) + HOUR_MS)
       await recordLookUp(client, target, finding)
     return { kind: 'in-progress', progress: verdict.progress, nextAction: verdict.nextAction ?? null }
@@ -159,11 +164,11 @@ export async function resend(
 
 /**
  * Stores a revision without effect as rejected, because it would otherwise allow no next revision: one that was canceled,
- * or a lost form that an older version has left.
+ * or a lost session that an older version has left.
  */
 export async function rejectIfUnprocessed({ journal }: ClientInternals, target: JournalEntry): Promise<JournalEntry> {
   return await journal.change(target, (entry, nowMs) =>
-    (entry.state === 'canceled' || isLostForm(entry)) && !entry.contradiction
+    (entry.state === 'canceled' || isLostSession(entry)) && !entry.contradiction
       ? { ...rejectUnprocessed(entry, nowMs), version: entry.version + 1 }
       : entry,
   )

@@ -3,7 +3,7 @@ import { mustBe } from '../../core/errors.ts'
 import type { ChargeReceipt } from '../../core/model/builtin-writes.ts'
 import { assertKnownOptions } from '../../core/model/option-readers.ts'
 import type { Accepted } from '../../core/model/outcome.ts'
-import type { Dialect } from '../../core/receiver/dialect.ts'
+import type { Dialect } from '../../core/billing-api/dialect.ts'
 
 /** An order to be paid, from your own data. Other fields are ignored, so it may be a database row. */
 export interface CheckoutOrder {

@@ -1,6 +1,6 @@
 /**
  * Serves one request about one order. Each try is a revision of the order's `charge`, and the journal opens a revision
- * only if all earlier ones are rejected or are forms. That compare-and-set decides every race between devices and servers.
+ * only if all earlier ones are rejected or are sessions. That compare-and-set decides every race between devices and servers.
  */
 import { raceDeadline } from '../../core/async.ts'
 import { readCall } from '../../core/client/call-options.ts'
@@ -16,7 +16,7 @@ import {
 } from '../../core/errors.ts'
 import { writeLog } from '../../core/model/logger.ts'
 import type { ChargeParams } from '../../core/model/builtin-writes.ts'
-import { FORM_FIELD, isForm, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
+import { SESSION_FIELD, isPaymentSession, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
 import type { JournalEntry, RejectedEntry, SucceededEntry } from '../../core/model/entry.ts'
 import { createFingerprint } from '../../core/model/fingerprint.ts'
 import type { JsonValue } from '../../core/model/json.ts'
@@ -27,16 +27,16 @@ import type { Outcome } from '../../core/model/outcome.ts'
 import { HOUR_MS } from '../../core/model/time.ts'
 import type { Progress } from '../../core/model/verdict.ts'
 import { warnOnce } from '../../core/model/warn-once.ts'
-import { describeCallbackError } from '../../core/receiver/credentials.ts'
+import { describeCallbackError } from '../../core/billing-api/credentials.ts'
 import { explainAmountString } from '../page-routes/order-values.ts'
 import type { PageAnswer } from '../page-routes/responses.ts'
-import { answerForms, explainUniqueField, HOSTED, isOpenForm, isPayableForm } from './forms.ts'
+import { answerSessions, explainUniqueField, HOSTED, isOpenSession, isPayableSession } from './sessions.ts'
 import { MAX_STEP_MS, rejectIfUnprocessed, resend } from './open-payment.ts'
 import type { IfRecent, LookUp, LookUpResult, RecentRequests } from './open-payment.ts'
 import type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
 import * as rules from './rules.ts'
 
-/** A shopper who has left must not be charged the next day, although the provider would still know the key. */
+/** A customer who has left must not be charged the next day, although the provider would still know the key. */
 const MAX_RESEND_MS = HOUR_MS
 /** The page waits 30 s for a response. */
 const MAX_CHARGE_MS = 20_000
@@ -48,7 +48,7 @@ const PROVIDER_CHANGE_ADVICE =
 export interface PageTry {
   readonly key: string
   readonly token: string
-  /** The price that the shopper saw. */
+  /** The price that the customer saw. */
   readonly amount: number
   readonly currency: string
 }
@@ -88,8 +88,8 @@ export class OrderPayment {
     const { digest = '' } = createFingerprint({ digest: [pageTry.key, pageTry.token, pageTry.amount] }, ['digest'])
     const findOwn = (): JournalEntry | undefined =>
       this.#revisions.findLast((entry) => rules.isRevisionForTry(entry, digest) && !rules.hasKeyConflict(entry))
-    const isForForm = this.#client.settings.dialect.isHosted && pageTry.token === HOSTED
-    const params = toChargeParams(order, isForForm ? '' : pageTry.token)
+    const isForSession = this.#client.settings.dialect.isHosted && pageTry.token === HOSTED
+    const params = toChargeParams(order, isForSession ? '' : pageTry.token)
 
     await this.#update('reuse', digest)
     if (!findOwn() && !this.#findRefusal(params, pageTry)) await this.#makeWay(order, cancel)
@@ -109,7 +109,7 @@ export class OrderPayment {
     const own = findOwn()
     // A try that could not open is not stored. The page sends it again.
     if (!own) return rules.CHECKING
-    // This try's form is still unpaid, but too old or for another price.
+    // This try's session is still unpaid, but too old or for another price.
     if (own.state !== 'rejected') return rules.isSamePrice(pageTry, order) ? rules.NOT_PAID : rules.PRICE_CHANGED
     logIfShopFault(own)
     return await this.#answerRejected(own)
@@ -125,9 +125,9 @@ export class OrderPayment {
       const result = this.#getResult(one)
       return result.kind === 'in-progress' && result.progress === 'processing'
     }
-    const forms = this.#revisions.filter(isOpenForm)
+    const sessions = this.#revisions.filter(isOpenSession)
     const entry =
-      state.kind === 'unpaid' ? (forms.find(isProcessing) ?? forms.at(-1) ?? this.#revisions.at(-1)) : state.entry
+      state.kind === 'unpaid' ? (sessions.find(isProcessing) ?? sessions.at(-1) ?? this.#revisions.at(-1)) : state.entry
     if (!entry) throw new NotFoundError("The journal has no try for this order in this client's scope and endpoint.")
 
     for (const due of this.#revisions.filter((one) => one === entry || one.state === 'succeeded'))
@@ -140,12 +140,12 @@ export class OrderPayment {
     const unanswered = this.#listPayable().find((one) => {
       const result = this.#getResult(one)
       if (one.contradiction || rules.hasOtherReceipt(one) || result.kind !== 'no-answer') return false
-      // A closed form may be too old to look up. The webhook would fail forever, and the provider would disable it.
+      // A closed session may be too old to look up. The webhook would fail forever, and the provider would disable it.
       return !(state.kind === 'paid' && one.state === 'rejected' && result.isNotFound)
     })
     if (!unanswered) return outcome
 
-    const cause = this.#client.receiver.findLookUp(unanswered)
+    const cause = this.#client.billingApi.findLookUp(unanswered)
       ? 'the provider gave no answer to its look-up. Call refresh again later'
       : "it cannot be looked up. That needs a lookUp, or statusPath and the provider's first response"
     const problem = state.kind === 'paid' ? 'is paid, but has another payment session' : 'is still open'
@@ -157,10 +157,12 @@ export class OrderPayment {
     this.#revisions = await Promise.all(stored.map((entry) => rejectIfUnprocessed(this.#client, entry)))
   }
 
-  /** The revisions that may have been paid since they were stored: the open one, and all forms. */
+  /** The revisions that may have been paid since they were stored: the open one, and all sessions. */
   #listPayable(): JournalEntry[] {
     const state = rules.decideOrderState(this.#revisions)
-    return this.#revisions.filter((entry) => isPayableForm(entry) || (state.kind === 'open' && entry === state.entry))
+    return this.#revisions.filter(
+      (entry) => isPayableSession(entry) || (state.kind === 'open' && entry === state.entry),
+    )
   }
 
   /** Looks up what may have been paid, and resends the open revision if it still has no response. */
@@ -178,7 +180,7 @@ export class OrderPayment {
 
   async #lookUp(entries: readonly JournalEntry[], ifRecent: IfRecent): Promise<void> {
     if (entries.length === 0) return
-    const foreign = entries.find((entry) => !this.#client.receiver.findDialect(entry))
+    const foreign = entries.find((entry) => !this.#client.billingApi.findDialect(entry))
     if (foreign)
       warnOnce(
         `an order has a try in the dialect ${foreign.dialect.name}, which this client lacks. ${PROVIDER_CHANGE_ADVICE}`,
@@ -191,16 +193,16 @@ export class OrderPayment {
     await this.#read()
   }
 
-  /** Before a new try, asks the provider to cancel what waits for the shopper, and finds out whether that is still unpaid. */
+  /** Before a new try, asks the provider to cancel what waits for the customer, and finds out whether that is still unpaid. */
   async #makeWay(order: CheckoutOrder, cancel: CheckoutRoutesOptions['cancel']): Promise<void> {
     const state = rules.decideOrderState(this.#revisions)
     let waiting: readonly JournalEntry[]
     if (state.kind === 'open' && this.#describeOpen(state.entry).status === 'requires-action') waiting = [state.entry]
-    else if (state.kind === 'unpaid' && !this.#answerForms(order)) waiting = this.#revisions.filter(isOpenForm)
+    else if (state.kind === 'unpaid' && !this.#answerSessions(order)) waiting = this.#revisions.filter(isOpenSession)
     else return
     if (cancel) await Promise.all(waiting.map((entry) => this.#cancel(entry, cancel)))
-    // Only the look-up afterwards counts, because the shopper may have paid at the same moment.
-    await this.#lookUp([...new Set([...(cancel ? waiting : []), ...this.#listFormsWithOldResults()])], 'ask')
+    // Only the look-up afterwards counts, because the customer may have paid at the same moment.
+    await this.#lookUp([...new Set([...(cancel ? waiting : []), ...this.#listSessionsWithOldResults()])], 'ask')
   }
 
   async #cancel(entry: JournalEntry, cancel: NonNullable<CheckoutRoutesOptions['cancel']>): Promise<void> {
@@ -214,25 +216,25 @@ export class OrderPayment {
     }
   }
 
-  #listFormsWithOldResults(): JournalEntry[] {
-    return this.#revisions.filter((entry) => isPayableForm(entry) && this.#lookUps.get(entry.key)?.isOld)
+  #listSessionsWithOldResults(): JournalEntry[] {
+    return this.#revisions.filter((entry) => isPayableSession(entry) && this.#lookUps.get(entry.key)?.isOld)
   }
 
-  /** Returns `undefined` only if the page may hear "no". Otherwise the order is paid, may be, or has a form to hand out. */
+  /** Returns `undefined` only if the page may hear "no". Otherwise the order is paid, may be, or has a session to hand out. */
   async #answerUnlessUnpaid(order: CheckoutOrder): Promise<PageAnswer | undefined> {
     const state = rules.decideOrderState(this.#revisions)
     if (state.kind === 'paid') return await this.#answerPaid(state.entry)
     if (state.kind === 'open') return await this.#answerOpen(state.entry, order)
-    const answer = this.#answerForms(order)
-    const old = this.#listFormsWithOldResults()
+    const answer = this.#answerSessions(order)
+    const old = this.#listSessionsWithOldResults()
     if (answer || old.length === 0) return answer
     // She may have paid in one of them since another request has asked.
     await this.#lookUp(old, 'wait')
     return await this.#answerUnlessUnpaid(order)
   }
 
-  #answerForms(order: CheckoutOrder): PageAnswer | undefined {
-    return answerForms(this.#revisions, this.#lookUps, order, this.#client.journal.clock.nowMs())
+  #answerSessions(order: CheckoutOrder): PageAnswer | undefined {
+    return answerSessions(this.#revisions, this.#lookUps, order, this.#client.journal.clock.nowMs())
   }
 
   #getResult({ key }: JournalEntry): LookUpResult {
@@ -257,21 +259,21 @@ export class OrderPayment {
    * @returns `undefined` if the answer depends on the other revisions
    */
   async #charge(params: ChargeParams, digest: string): Promise<PageAnswer | undefined> {
-    const { calls, receiver, settings } = this.#client
+    const { calls, billingApi, settings } = this.#client
     const revision = (this.#revisions.at(-1)?.revision ?? 0) + 1
-    const lengthMs = Math.min(MAX_RESEND_MS, receiver.getFacts('charge').window.lengthMs)
+    const lengthMs = Math.min(MAX_RESEND_MS, billingApi.getFacts('charge').window.lengthMs)
     const options = { operationId: this.#id, revision, sendBeforeMs: lengthMs }
     const { call } = readCall(this.#client, this.#definition, params, options)
 
     const { isHosted } = settings.dialect
-    const fingerprint = { ...call.operation.fingerprint, [TRY_FIELD]: digest, ...(isHosted && { [FORM_FIELD]: '' }) }
+    const fingerprint = { ...call.operation.fingerprint, [TRY_FIELD]: digest, ...(isHosted && { [SESSION_FIELD]: '' }) }
     const operation = { ...call.operation, fingerprint }
     const budget = calls.createBudget(Math.min(MAX_CHARGE_MS, settings.policy.deadlineMs))
 
     try {
       // With shared IDs, a plain decline would allow no next revision, because another journal might have sent this one.
       const outcome = await calls.run({ ...call, operation, names: 'own', resendForMs: lengthMs }, budget)
-      // Only a form that the journal has is handed out, or its payment would never be looked up.
+      // Only a session that the journal has is handed out, or its payment would never be looked up.
       if (outcome.revision !== revision || isHosted) return undefined
       if (outcome.status === 'succeeded') return rules.toPaidAnswer(outcome.receipt.id, params.amount, params.currency)
       return outcome.status === 'accepted' ? toProgressAnswer(outcome) : undefined
@@ -312,8 +314,8 @@ export class OrderPayment {
 
   #describeOpen(entry: JournalEntry): PageAnswer {
     const result = this.#getResult(entry)
-    // An open revision that is a form has not been stored as one.
-    if (entry.contradiction || result.kind === 'not-stored' || isForm(entry)) return rules.CHECKING
+    // An open revision that is a session has not been stored as one.
+    if (entry.contradiction || result.kind === 'not-stored' || isPaymentSession(entry)) return rules.CHECKING
     const stored = entry.state === 'accepted' ? entry : undefined
     if (result.kind !== 'in-progress') return stored ? toProgressAnswer(stored) : rules.CHECKING
     // A provider may send the link only in its first response.
@@ -327,7 +329,7 @@ export class OrderPayment {
 
   get #definition(): AnyWriteDefinition {
     // Every client defines the built-in kinds.
-    return this.#client.receiver.definitions.get('charge') as AnyWriteDefinition
+    return this.#client.billingApi.definitions.get('charge') as AnyWriteDefinition
   }
 }
 
@@ -364,14 +366,14 @@ function refuseInvalid(error: unknown, hint = ''): PageAnswer {
   return rules.NOT_POSSIBLE
 }
 
-/** A wrong secret key or a missing field fails every shopper, and must not pass for a run of bad cards. */
+/** A wrong secret key or a missing field fails every customer, and must not pass for a run of bad cards. */
 function logIfShopFault(entry: RejectedEntry): void {
   const { kind, code, status } = entry.rejection
   const title = `billonce: ${describeOperation(entry)}`
   if (isUnprocessedTry(entry))
     writeLog(
       'error',
-      `${title} ${isForm(entry) ? 'got no payment session from' : 'was not processed by'} the provider (${code}). Nothing was charged, and it is not resent.${explainUniqueField(entry)}`,
+      `${title} ${isPaymentSession(entry) ? 'got no payment session from' : 'was not processed by'} the provider (${code}). Nothing was charged, and it is not resent.${explainUniqueField(entry)}`,
     )
   else if (kind === 'invalid')
     writeLog('error', `${title} was rejected as invalid (${status}). billonce show --body has the provider's response.`)

@@ -1,14 +1,14 @@
 /** What an order's revisions mean for the page and for a new try, as pure functions. */
 import { readRequestedAmounts } from '../../core/model/amounts.ts'
-import { awaitsDecision, isForm, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
+import { awaitsDecision, isPaymentSession, isUnprocessedTry, TRY_FIELD } from '../../core/model/checkout-try.ts'
 import { isStoppedWithoutResult } from '../../core/model/entry.ts'
 import type { JournalEntry, RejectedEntry, SucceededEntry } from '../../core/model/entry.ts'
-import { DECLINE_CODES } from '../../core/receiver/backend-error.ts'
+import { DECLINE_CODES } from '../../core/billing-api/backend-error.ts'
 import type { PageAnswer } from '../page-routes/responses.ts'
 
 /**
  * Against card testing. Tries that the provider did not process do not count, so that an outage locks no
- * order. Nor do forms, in which the provider limits the cards.
+ * order. Nor do sessions, in which the provider limits the cards.
  */
 const MAX_PROCESSED_TRIES = 10
 /** Every request reads all revisions of its order. */
@@ -35,8 +35,8 @@ export type OrderState =
   /** A payment may be running, or its results contradict each other. */
   | { readonly kind: 'open'; readonly entry: JournalEntry }
   /**
-   * Each revision is rejected, or is an open form. Only in this state may a page hear "no", or a new try be sent, and only
-   * if `answerForms` has no other answer.
+   * Each revision is rejected, or is an open session. Only in this state may a page hear "no", or a new try be sent, and only
+   * if `answerSessions` has no other answer.
    */
   | { readonly kind: 'unpaid' }
 
@@ -44,10 +44,12 @@ export type OrderState =
 export function decideOrderState(revisions: readonly JournalEntry[]): OrderState {
   const contradicted = revisions.find(({ contradiction }) => contradiction)
   if (contradicted) return { kind: 'open', entry: contradicted }
-  // Of two paid forms, the handler has got the earlier payment first.
+  // Of two paid sessions, the handler has got the earlier payment first.
   const [paid] = revisions.filter((entry) => entry.state === 'succeeded').sort((a, b) => a.settledAtMs - b.settledAtMs)
   if (paid) return { kind: 'paid', entry: paid }
-  const open = revisions.find((entry) => entry.state !== 'rejected' && !(entry.state === 'accepted' && isForm(entry)))
+  const open = revisions.find(
+    (entry) => entry.state !== 'rejected' && !(entry.state === 'accepted' && isPaymentSession(entry)),
+  )
   return open ? { kind: 'open', entry: open } : { kind: 'unpaid' }
 }
 
@@ -79,7 +81,7 @@ export function hasOtherReceipt(entry: JournalEntry): boolean {
 }
 
 export function isAtCap(revisions: readonly JournalEntry[]): boolean {
-  const processed = revisions.filter((entry) => !isUnprocessedTry(entry) && !isForm(entry))
+  const processed = revisions.filter((entry) => !isUnprocessedTry(entry) && !isPaymentSession(entry))
   return processed.length >= MAX_PROCESSED_TRIES || revisions.length >= MAX_TRIES
 }
 

@@ -8,7 +8,7 @@ import { findField } from '../../core/model/json.ts'
 import { parseId, parseReceived } from '../../core/model/parse-json.ts'
 import { encodeSegment } from '../../core/model/path-template.ts'
 import { warnOnce } from '../../core/model/warn-once.ts'
-import { requestCredentials } from '../../core/receiver/credentials.ts'
+import { requestCredentials } from '../../core/billing-api/credentials.ts'
 import { MAX_STEP_MS } from './open-payment.ts'
 import type { PaymentRef, WebhookSource } from './webhook-source.ts'
 
@@ -58,18 +58,18 @@ export class PaymentFetcher {
 }
 
 async function fetchPayment(
-  { receiver, settings }: ClientInternals,
+  { billingApi, settings }: ClientInternals,
   source: WebhookSource,
   id: string,
 ): Promise<FetchedPayment> {
   const { statusPath, read, orderField, notFoundStatuses } = source.payment
   const { dialect, scope } = settings
   const unsent = { scope, attempts: [], attemptsBegun: 0, request: { keyHeader: dialect.keyHeader(id) } }
-  const credentials = await requestCredentials(unsent, settings, receiver.runtime)
+  const credentials = await requestCredentials(unsent, settings, billingApi.runtime)
   if ('held' in credentials) return NO_ANSWER
   const path = statusPath.slice(1).replace('{id}', encodeSegment(id, 'id'))
   const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers: dialect.headers }
-  const response = await receiver.send({ request, freshHeaders: credentials.headers })
+  const response = await billingApi.send({ request, freshHeaders: credentials.headers })
   if (response === 'not-sent' || response.kind === 'lost') return NO_ANSWER
   const { status, body } = response
   if (notFoundStatuses.includes(status)) return { kind: 'not-found' }

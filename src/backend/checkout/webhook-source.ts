@@ -3,8 +3,8 @@ import { mustBe } from '../../core/errors.ts'
 import { findField, isJsonObject } from '../../core/model/json.ts'
 import type { JsonValue } from '../../core/model/json.ts'
 import { parseId, parseReceived } from '../../core/model/parse-json.ts'
-import type { ApiResponse, ApiResult } from '../../core/receiver/api-description.ts'
-import type { Dialect } from '../../core/receiver/dialect.ts'
+import type { ApiResponse, ApiResult } from '../../core/billing-api/api-description.ts'
+import type { Dialect } from '../../core/billing-api/dialect.ts'
 import { readBody } from '../http.ts'
 
 /** Fields are paths with dots, such as `data.id`. */

@@ -7,14 +7,14 @@ import { mustBe } from '../../core/errors.ts'
 import { writeLog } from '../../core/model/logger.ts'
 import { isDeliverable } from '../../core/model/entry.ts'
 import type { JournalEntry } from '../../core/model/entry.ts'
-import { isUnhandled } from '../../core/model/handler-duty.ts'
+import { isUnhandled } from '../../core/model/handler-state.ts'
 import { readOperationId } from '../../core/model/key.ts'
 import { assertKnownOptions } from '../../core/model/option-readers.ts'
-import { describeCallbackError } from '../../core/receiver/credentials.ts'
+import { describeCallbackError } from '../../core/billing-api/credentials.ts'
 import { HttpError } from '../http.ts'
 import { answerNode } from '../node-adapter.ts'
 import type { NodeRequest, NodeResponse } from '../node-adapter.ts'
-import { isPayableForm } from './forms.ts'
+import { isPayableSession } from './sessions.ts'
 import { RecentRequests, resend } from './open-payment.ts'
 import { PaymentFetcher } from './webhook-fetcher.ts'
 import { getWebhookSource, readEvent } from './webhook-source.ts'
@@ -193,7 +193,7 @@ function findTry(tries: readonly JournalEntry[], { id }: PaymentRef): JournalEnt
 }
 
 function isPayable(entry: JournalEntry): boolean {
-  return (entry.state === 'accepted' && !entry.contradiction) || isPayableForm(entry)
+  return (entry.state === 'accepted' && !entry.contradiction) || isPayableSession(entry)
 }
 
 function logError(error: unknown): void {

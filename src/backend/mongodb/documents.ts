@@ -8,9 +8,9 @@ import { getRandomOwner } from '../../core/journal/remote.ts'
 import { getPrunableFromMs } from '../../core/journal/store.ts'
 import { isOpen } from '../../core/model/entry.ts'
 import type { EntryState, JournalEntry } from '../../core/model/entry.ts'
-import { findSkippableRest } from '../../core/model/form-rest.ts'
-import type { Period } from '../../core/model/form-rest.ts'
-import { isUnhandled } from '../../core/model/handler-duty.ts'
+import { findSkippableBackoff } from '../../core/model/session-backoff.ts'
+import type { Period } from '../../core/model/session-backoff.ts'
+import { isUnhandled } from '../../core/model/handler-state.ts'
 
 /** The fields that a row repeats, so that queries can read them. */
 type Columns = Pick<
@@ -26,7 +26,7 @@ export interface Row extends Columns {
   readonly lists: readonly string[]
   readonly prunableFromMs: number | null
   /**
-   * From `findSkippableRest`. It counts only while the row is in the list `resting`: when billonce 0.11.0 changes the
+   * From `findSkippableBackoff`. It counts only while the row is in the list `resting`: when billonce 0.11.0 changes the
    * entry, it leaves this field stale, but replaces `lists`.
    */
   readonly rest?: Period
@@ -94,7 +94,7 @@ export function toChangingFields(
   entry: JournalEntry,
 ): Pick<Row, 'version' | 'state' | 'lists' | 'prunableFromMs' | 'rest' | 'entry'> {
   const prunableFromMs = getPrunableFromMs(entry)
-  const rest = findSkippableRest(entry)
+  const rest = findSkippableBackoff(entry)
 
   const names: ListName[] = ['all']
   if (isOpen(entry)) names.push(getOpenList(entry.state))

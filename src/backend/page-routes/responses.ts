@@ -1,6 +1,6 @@
 /**
  * What a checkout page is told about an order. Pages recognize the 402 and 422 partly by their messages
- * (core/receiver/backend-error.ts), so do not reword those.
+ * (core/billing-api/backend-error.ts), so do not reword those.
  */
 import { UnreachableError } from '../../core/errors.ts'
 import type { JsonValue } from '../../core/model/json.ts'

@@ -1,8 +1,8 @@
 /** Lists and counts entries by a filter. Uses an index if one fits, and otherwise scans the table in chunks. */
-import { FORM_FIELD } from '../../core/model/checkout-try.ts'
+import { SESSION_FIELD } from '../../core/model/checkout-try.ts'
 import { ENTRY_STATES, isOpenState } from '../../core/model/entry.ts'
-import { MAX_REST_MS, REST_SHARE_OF_AGE } from '../../core/model/form-rest.ts'
-import type { Period } from '../../core/model/form-rest.ts'
+import { MAX_SESSION_BACKOFF_MS, BACKOFF_SHARE_OF_AGE } from '../../core/model/session-backoff.ts'
+import type { Period } from '../../core/model/session-backoff.ts'
 import { PAID_STATES } from '../../core/journal/flagged.ts'
 import type { ListFilter, Page, SqlFilter, StateCounts } from '../../core/journal/store.ts'
 import type { ResultRow } from './pool.ts'
@@ -228,19 +228,19 @@ function buildFilter(
 }
 
 /**
- * `findSkippableRest` in SQL. It searches the entry's JSON, because older versions would not keep a new column up to
+ * `findSkippableBackoff` in SQL. It searches the entry's JSON, because older versions would not keep a new column up to
  * date, and a cast to `json` would fail the whole listing for one damaged row. A row that it cannot interpret is listed.
  */
 function buildNotRestingCondition({ fromMs, untilMs }: Period, parameter: (value: unknown) => string): string {
-  const isOpenForm = `state = 'accepted' AND starts_with(entry, '[1,') AND strpos(entry, '"${FORM_FIELD}":') > 0`
+  const isOpenSession = `state = 'accepted' AND starts_with(entry, '[1,') AND strpos(entry, '"${SESSION_FIELD}":') > 0`
   const mayAlert = `strpos(entry, '},"processing",') > 0 OR strpos(entry, '"word":') > 0`
   const unpaidAtMs = `substring(right(entry, ${MAX_NOTES_LENGTH}), ${parameter(UNPAID_AT_PATTERN)}::text)::float8`
-  const restMs = `least((at_ms - named_at_ms) * ${REST_SHARE_OF_AGE}, ${MAX_REST_MS})`
+  const restMs = `least((at_ms - named_at_ms) * ${BACKOFF_SHARE_OF_AGE}, ${MAX_SESSION_BACKOFF_MS})`
 
   // OFFSET 0 keeps the planner from running the pattern once for each use of its result.
   const isResting = `EXISTS (SELECT FROM (SELECT ${unpaidAtMs} AS at_ms OFFSET 0) unpaid
     WHERE at_ms <= ${parameter(fromMs)}::float8 AND at_ms + ${restMs} > ${parameter(untilMs)}::float8)`
-  return `CASE WHEN ${isOpenForm} THEN ${mayAlert} OR NOT ${isResting} ELSE true END`
+  return `CASE WHEN ${isOpenSession} THEN ${mayAlert} OR NOT ${isResting} ELSE true END`
 }
 
 /** The SQL conditions that let a query use one of the optional `LISTING_INDEXES` (schema.ts). */

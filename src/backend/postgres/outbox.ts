@@ -97,13 +97,13 @@ export async function enqueueIn(
   params: object,
   options: EnqueueOptions,
 ): Promise<Outcome | Queued> {
-  const { journal, receiver, settings } = getInternals(billing)
+  const { journal, billingApi, settings } = getInternals(billing)
   const { clock, store } = journal
   if (journal.closing.aborted)
     throw new ClientClosedError('The client was closed. Nothing was written and nothing was sent by this call.')
 
-  if (typeof write === 'object') registerDefinition({ settings, receiver }, write)
-  const definition = typeof write === 'object' ? write : receiver.definitions.get(write)
+  if (typeof write === 'object') registerDefinition({ settings, billingApi }, write)
+  const definition = typeof write === 'object' ? write : billingApi.definitions.get(write)
   mustBe(definition, 'write', "'charge', 'usage', 'credits' or a definition")
   const { call } = readCall({ settings, journal }, definition, params, options)
   for (const name of ['background', 'deadlineMs', 'signal'])
@@ -119,7 +119,7 @@ export async function enqueueIn(
   })
 
   const within = new Journal(await store.within(transaction), events, journal.settings)
-  const { kind, entry } = await openEntry({ journal: within, receiver }, { ...call, background: true })
+  const { kind, entry } = await openEntry({ journal: within, billingApi }, { ...call, background: true })
   warnIfOlderThanJournal(entry)
 
   const about = { nowMs: clock.nowMs(), source: 'journal', durable: store.durable } as const

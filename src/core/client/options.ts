@@ -18,11 +18,11 @@ import {
   MAX_BACKEND_ATTEMPTS,
   MAX_BACKEND_DELAY_MS,
 } from '../model/retry-defaults.ts'
-import type { CredentialsProvider } from '../receiver/credentials.ts'
-import type { Dialect } from '../receiver/dialect.ts'
-import { getKeyWindowMs, getWindowMarginMs } from '../receiver/key-window.ts'
-import type { ReceiverSettings } from '../receiver/receiver.ts'
-import { checkStatuses, DEFAULT_DIALECT } from '../receiver/standard.ts'
+import type { CredentialsProvider } from '../billing-api/credentials.ts'
+import type { Dialect } from '../billing-api/dialect.ts'
+import { getKeyWindowMs, getWindowMarginMs } from '../billing-api/key-window.ts'
+import type { BillingApiSettings } from '../billing-api/billing-api.ts'
+import { checkStatuses, DEFAULT_DIALECT } from '../billing-api/standard.ts'
 import { readHandlers } from '../settled/handlers.ts'
 import type { SettledHandler, SettledHandlers } from '../settled/handlers.ts'
 import type { Run } from '../settled/run.ts'
@@ -170,7 +170,7 @@ export type WaitUntil = (promise: Promise<unknown>) => void
 export type CredentialsOption = Readonly<Record<string, string>> | CredentialsProvider
 
 /** A client's options with all defaults filled in. */
-export interface Settings extends ReceiverSettings {
+export interface Settings extends BillingApiSettings {
   readonly endpoint: string
   readonly scope: string
   readonly store: JournalStore

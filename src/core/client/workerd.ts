@@ -19,8 +19,8 @@ export function createForRuntime(
   const shared = { ...options }
   const isolator = new RequestIsolator(store, options.waitUntil, (journal, waitUntil) => {
     const client = create({ ...shared, journal, waitUntil })
-    const { definitions } = getInternals(client).receiver
-    for (const [kind, definition] of internals.receiver.definitions) definitions.set(kind, definition)
+    const { definitions } = getInternals(client).billingApi
+    for (const [kind, definition] of internals.billingApi.definitions) definitions.set(kind, definition)
     client.subscribe((event) => events.emit(event))
     return client
   })

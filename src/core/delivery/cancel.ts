@@ -21,7 +21,7 @@ export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promis
     // With `backend()`, a payment with a second card can be sent while the first is still open. So check all revisions,
     // and report `canceled` only if none can have been charged. If the caller asks about one revision, check only that
     // one.
-    const isOfAll = !isRevisionRef(ref) && ends.receiver.findDialect(entry)?.takesByName
+    const isOfAll = !isRevisionRef(ref) && ends.billingApi.findDialect(entry)?.takesByName
     const others = isOfAll ? await journal.findRevisions(entry) : []
     const obstacle = [entry, ...others.filter(({ state }) => state !== 'rejected')].find(
       ({ state }) => state !== 'pending' && state !== 'canceled',

@@ -1,5 +1,5 @@
 import type { Journal } from '../journal/journal.ts'
-import type { Receiver } from '../receiver/receiver.ts'
+import type { BillingApi } from '../billing-api/billing-api.ts'
 import type { SetupWarnings } from './setup-warnings.ts'
 import type { OutageExtension } from './outage-extension.ts'
 import type { Throttle } from './throttle.ts'
@@ -8,7 +8,7 @@ import type { RetryPolicy } from './retry-schedule.ts'
 /** What a write needs: the journal that stores it and the server that it is sent to. */
 export interface WriteContext {
   readonly journal: Journal
-  readonly receiver: Receiver
+  readonly billingApi: BillingApi
 }
 
 /** What a delivery needs: the journal, the server, the retry policy and the throttle. */

@@ -49,7 +49,7 @@ export async function findEntry(journal: Journal, ref: OperationRef): Promise<Jo
 
 /** The current outcome of one entry, regardless of other revisions. */
 export function buildOutcome(
-  { journal, receiver }: WriteContext,
+  { journal, billingApi }: WriteContext,
   entry: JournalEntry,
   source: 'journal' | 'receiver' = 'journal',
   hint?: string,
@@ -58,8 +58,8 @@ export function buildOutcome(
     nowMs: journal.clock.nowMs(),
     source,
     durable: journal.store.durable,
-    hint: receiver.explainMissingCredentials(entry) ?? hint,
-    readNextAction: receiver.findDialect(entry)?.readNextAction,
+    hint: billingApi.explainMissingCredentials(entry) ?? hint,
+    readNextAction: billingApi.findDialect(entry)?.readNextAction,
   })
 }
 

@@ -248,18 +248,18 @@ export class NetworkPause {
 
   /** Sends requests without side effects, and sets `probed`. */
   async #probe(entry: JournalEntry): Promise<void> {
-    const { receiver } = this.#context
+    const { billingApi } = this.#context
     let hasResponse = false
     const accept = ({ status }: Response): boolean => {
       hasResponse = true
       return !mayBePortalStatus(status)
     }
     this.#done.add('probe')
-    const credentials = await receiver.getCredentials(entry)
+    const credentials = await billingApi.getCredentials(entry)
     // Even a server that blocks unknown routes or anonymous users responds to an authenticated GET of the write's path.
     const headers = 'headers' in credentials ? credentials.headers : {}
     const get = { method: 'GET', path: entry.request.path, headers, redirect: 'manual', accept } as const
-    const isServer = await receiver.connectivity.ping({ ...OPAQUE_PING, accept }, get)
+    const isServer = await billingApi.connectivity.ping({ ...OPAQUE_PING, accept }, get)
     this.probed = isServer ? 'server' : hasResponse ? 'unclear' : 'nothing'
   }
 

@@ -7,7 +7,7 @@
  * - Its endpoint is new if the journal has no receipt from it either.
  *
  * Each message is logged once per process, and contains no URL, ID, credentials or body. A faulty `credentials` or
- * `read` function is logged where it is called, in receiver/credentials.ts and receiver/api-response.ts.
+ * `read` function is logged where it is called, in billing-api/credentials.ts and billing-api/api-response.ts.
  */
 import type { Journal } from '../journal/journal.ts'
 import type { Cursor, OpenCount } from '../journal/store.ts'

@@ -2,7 +2,7 @@
 import { JournalUnavailableError } from '../errors.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { isDeliverable, isOpen } from '../model/entry.ts'
-import { isUnhandled } from '../model/handler-duty.ts'
+import { isUnhandled } from '../model/handler-state.ts'
 import { isSameOperation } from '../model/key.ts'
 import { decodeEntry, encodeEntry } from './codec.ts'
 import { isUnchangedSinceRead, matchesFilter } from './store.ts'

@@ -13,7 +13,7 @@
  */
 import { isFinal } from '../model/entry.ts'
 import type { EntryState, JournalEntry, OpenState } from '../model/entry.ts'
-import type { Period } from '../model/form-rest.ts'
+import type { Period } from '../model/session-backoff.ts'
 
 /** Selects the entries that `list` returns. An entry must match every field that is set. */
 export interface ListFilter {
@@ -25,7 +25,7 @@ export interface ListFilter {
   /** A key prefix. This is only an optimization hint: a journal may also return other entries. */
   readonly keyPrefix?: string | undefined
   /**
-   * @internal Leaves out the forms whose `findSkippableRest` covers this whole period. This is only an optimization
+   * @internal Leaves out the sessions whose `findSkippableBackoff` covers this whole period. This is only an optimization
    * hint: a journal may also return them. Pass it through `toListFilter`, so that only our own journals get it.
    */
   readonly skipResting?: Period | undefined

@@ -1,14 +1,14 @@
 /**
- * A try is one attempt by a customer to pay, which `checkoutRoutes` stores as a revision of a charge. A form is a try whose
+ * A try is one attempt by a customer to pay, which `checkoutRoutes` stores as a revision of a charge. A session is a try whose
  * request charges nothing, and only creates a payment session: the provider's hosted page or pop-up. Every process on the
  * journal may send or settle a try, so the core has to know these few rules. backend/checkout/ has the others.
  */
 import { getEntryBase } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
 
-/** The fields of the fingerprint that identify a try, and mark a form. Older versions and pruning keep the fingerprint whole. */
+/** The fields of the fingerprint that identify a try, and mark a session. Older versions and pruning keep the fingerprint whole. */
 export const TRY_FIELD = 'checkoutTry'
-export const FORM_FIELD = 'checkoutForm'
+export const SESSION_FIELD = 'checkoutForm'
 
 type Fingerprinted = Pick<JournalEntry, 'fingerprint' | 'kind'>
 
@@ -16,8 +16,8 @@ export function isCheckoutTry({ kind, fingerprint }: Fingerprinted): boolean {
   return kind === 'charge' && TRY_FIELD in fingerprint
 }
 
-export function isForm({ kind, fingerprint }: Fingerprinted): boolean {
-  return kind === 'charge' && FORM_FIELD in fingerprint
+export function isPaymentSession({ kind, fingerprint }: Fingerprinted): boolean {
+  return kind === 'charge' && SESSION_FIELD in fingerprint
 }
 
 /**
@@ -25,8 +25,8 @@ export function isForm({ kind, fingerprint }: Fingerprinted): boolean {
  * customer has its link, so nobody can pay it. A session whose link was returned can become `unknown` only with the receipt
  * of a payment.
  */
-export function isLostForm(entry: JournalEntry): boolean {
-  if (!isForm(entry)) return false
+export function isLostSession(entry: JournalEntry): boolean {
+  if (!isPaymentSession(entry)) return false
   if (entry.state === 'sending') return entry.reason !== 'in-flight'
   return entry.state === 'unknown' && entry.receipt?.status !== 'succeeded'
 }

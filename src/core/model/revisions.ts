@@ -1,5 +1,5 @@
 /** Decides which revision speaks for an operation. */
-import { isForm } from './checkout-try.ts'
+import { isPaymentSession } from './checkout-try.ts'
 import { isDeliverable } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
 
@@ -13,7 +13,7 @@ import type { JournalEntry } from './entry.ts'
  * 3. A revision that may have taken effect, if this one was never sent or if its `ofOneTry` rejection does not
  *    prove that earlier payment attempts failed.
  *
- * A checkout's older forms can be paid beside this revision, so 2 and 3 also apply to an order that has any.
+ * A checkout's older sessions can be paid beside this revision, so 2 and 3 also apply to an order that has any.
  */
 export function chooseDecidingRevision(
   entry: JournalEntry,
@@ -24,11 +24,11 @@ export function chooseDecidingRevision(
   const isUnsent = entry.state === 'pending' || entry.state === 'canceled'
   const mayHaveWorked = (other: JournalEntry): boolean =>
     other.state === 'sending' || other.state === 'unknown' || (entry.state !== 'pending' && other.state === 'accepted')
-  const isBesideForms = entry.state !== 'succeeded' && revisions.some(isForm)
-  const isPartialNo = entry.state === 'rejected' && (isBesideForms || (isOfOneTry && !entry.rejection.behindKey))
+  const isBesideSessions = entry.state !== 'succeeded' && revisions.some(isPaymentSession)
+  const isPartialNo = entry.state === 'rejected' && (isBesideSessions || (isOfOneTry && !entry.rejection.behindKey))
   return (
     revisions.find((other) => other.contradiction !== null) ??
-    (isStopped || isOfOneTry || isBesideForms || isDeliverable(entry)
+    (isStopped || isOfOneTry || isBesideSessions || isDeliverable(entry)
       ? revisions.find((other) => other.state === 'succeeded')
       : undefined) ??
     (isUnsent || isPartialNo ? revisions.find(mayHaveWorked) : undefined)

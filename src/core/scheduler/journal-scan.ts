@@ -43,8 +43,8 @@ export class JournalScan {
     getLease?: () => Pick<Taking, 'due' | 'most'> | undefined,
     from?: Cursor,
   ): AsyncGenerator<readonly DeliverableEntry[]> {
-    const { journal, receiver } = this.#context
-    const kinds = receiver.listKinds()
+    const { journal, billingApi } = this.#context
+    const kinds = billingApi.listKinds()
 
     const read = (after = from): Promise<Page> => {
       this.lastPage = after
@@ -62,7 +62,7 @@ export class JournalScan {
     }
 
     for await (const { entries, left, next, unreadable } of journal.listPages('list', read)) {
-      const unknown = entries.filter((entry) => !receiver.findDefinition(entry))
+      const unknown = entries.filter((entry) => !billingApi.findDefinition(entry))
       this.unknownKinds += (left?.strange ?? 0) + unknown.length
       this.mayLeaseInVain ||= unknown.some(({ kind }) => kinds.includes(kind))
       this.nextAtMs = Math.min(this.nextAtMs, left?.nextAtMs ?? Infinity)

@@ -10,8 +10,8 @@ import { decodeEntry, encodeEntry } from '../journal/codec.ts'
 import type { Journal } from '../journal/journal.ts'
 import { writeLog } from '../model/logger.ts'
 import type { JournalEntry } from '../model/entry.ts'
-import { decideHandling, getDuty, getOutcomeId, isUnhandled, withDuty } from '../model/handler-duty.ts'
-import type { Duty } from '../model/handler-duty.ts'
+import { decideHandling, getHandlerState, getOutcomeId, isUnhandled, withHandlerState } from '../model/handler-state.ts'
+import type { HandlerState } from '../model/handler-state.ts'
 import type { OperationName } from '../model/key.ts'
 import { toSentRequest } from '../model/sent-request.ts'
 import { MINUTE_MS } from '../model/time.ts'
@@ -30,18 +30,18 @@ const loggedClients = /* @__PURE__ */ new WeakSet<WriteContext>()
 
 /** How many runs have begun for the entry's outcome. */
 export function countRuns(entry: JournalEntry): number {
-  return getDuty(entry)?.runs ?? 0
+  return getHandlerState(entry)?.runs ?? 0
 }
 
-/** Returns the duty for a run that starts now. A run counts from its start, because it may kill its process. */
-export function createLeasedDuty(journal: Journal, entry: JournalEntry): Duty {
+/** Returns the handler state for a run that starts now. A run counts from its start, because it may kill its process. */
+export function createLeasedHandlerState(journal: Journal, entry: JournalEntry): HandlerState {
   const lease = { owner: journal.owner, untilMs: journal.clock.nowMs() + LEASE_MS }
   return { unseen: true, lease, runs: countRuns(entry) + 1 }
 }
 
 /** Returns the lease of a repeated run that has not ended, and so may have crashed its process. */
-export function findSuspectLease(entry: JournalEntry): Duty['lease'] {
-  return countRuns(entry) < MIN_SUSPECT_RUNS ? undefined : getDuty(entry)?.lease
+export function findSuspectLease(entry: JournalEntry): HandlerState['lease'] {
+  return countRuns(entry) < MIN_SUSPECT_RUNS ? undefined : getHandlerState(entry)?.lease
 }
 
 /**
@@ -51,7 +51,7 @@ export function findSuspectLease(entry: JournalEntry): Duty['lease'] {
 export function getBackoffMs({ clock }: Journal, entry: JournalEntry, skipsBackoff?: boolean): number {
   const suspect = findSuspectLease(entry)
   if (skipsBackoff && !suspect) return 0
-  const retryAtMs = suspect ? suspect.untilMs - LEASE_MS + MAX_RETRY_MS : (getDuty(entry)?.retryAtMs ?? 0)
+  const retryAtMs = suspect ? suspect.untilMs - LEASE_MS + MAX_RETRY_MS : (getHandlerState(entry)?.retryAtMs ?? 0)
   const leftMs = retryAtMs - clock.nowMs()
   // A time too far ahead was stored before the clock was set back.
   return leftMs > MAX_RETRY_MS ? 0 : Math.max(0, leftMs)
@@ -77,21 +77,21 @@ export async function takeLease(journal: Journal, name: OperationName, skipsBack
     const entry = revisions.find((one) => decideHandling(one, revisions) === 'run')
     const isFree = entry !== undefined && !(await isRunningElsewhere(journal, revisions))
     if (leased) {
-      if (isFree && getDuty(entry)?.lease?.owner === journal.owner) return { kind: 'leased', entry }
+      if (isFree && getHandlerState(entry)?.lease?.owner === journal.owner) return { kind: 'leased', entry }
       await endRun(journal, leased)
       leased = undefined
       if (isFree) continue
     }
     if (!entry) return { kind: 'nothing-due' }
     if (!isFree || journal.closing.aborted || getBackoffMs(journal, entry, skipsBackoff) > 0) return { kind: 'later' }
-    const next = { ...withDuty(entry, createLeasedDuty(journal, entry)), version: entry.version + 1 }
+    const next = { ...withHandlerState(entry, createLeasedHandlerState(journal, entry)), version: entry.version + 1 }
     if ((await journal.tryChange(entry, next)) === next) leased = next
   }
 }
 
 async function isRunningElsewhere(journal: Journal, revisions: readonly JournalEntry[]): Promise<boolean> {
   for (const entry of revisions) {
-    const claim = getDuty(entry)?.lease
+    const claim = getHandlerState(entry)?.lease
     // A lease that ends too far ahead was stored before the clock was set back.
     const isPlausible = claim && claim.untilMs < journal.clock.nowMs() + 2 * LEASE_MS
     if (isPlausible && (await journal.isHeldByOther({ ...entry, claim }))) return true
@@ -145,9 +145,9 @@ export async function callHandler(
 }
 
 /** Returns when to retry after a failed run, in wall time. */
-export function scheduleRerun({ journal, receiver }: WriteContext, leased: JournalEntry): number {
+export function scheduleRerun({ journal, billingApi }: WriteContext, leased: JournalEntry): number {
   const maxMs = exponentialMs(FIRST_RETRY_MS, countRuns(leased) - 1, MAX_RETRY_MS)
-  return journal.clock.nowMs() + equalJitterMs(maxMs, receiver.runtime.random)
+  return journal.clock.nowMs() + equalJitterMs(maxMs, billingApi.runtime.random)
 }
 
 /**
@@ -160,15 +160,18 @@ export function scheduleRerun({ journal, receiver }: WriteContext, leased: Journ
 export function endRun(
   journal: Journal,
   handled: JournalEntry,
-  result: Pick<Duty, 'done' | 'retryAtMs'> = {},
+  result: Pick<HandlerState, 'done' | 'retryAtMs'> = {},
   isLate?: boolean,
 ): Promise<JournalEntry> {
   return journal.change(handled, (entry) => {
-    const { lease, ...rest } = getDuty(entry) ?? {}
+    const { lease, ...rest } = getHandlerState(entry) ?? {}
     const isOurs = !isLate && lease?.owner === journal.owner
     const isCurrent = isUnhandled(entry) && getOutcomeId(entry) === getOutcomeId(handled)
     if (!isOurs && !isCurrent) return entry
-    const duty = isCurrent ? { ...(!result.done && rest), ...result } : rest
-    return { ...withDuty(entry, lease && !isOurs ? { ...duty, lease } : duty), version: entry.version + 1 }
+    const handlerState = isCurrent ? { ...(!result.done && rest), ...result } : rest
+    return {
+      ...withHandlerState(entry, lease && !isOurs ? { ...handlerState, lease } : handlerState),
+      version: entry.version + 1,
+    }
   })
 }

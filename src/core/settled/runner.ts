@@ -2,20 +2,20 @@
  * Decides when a client's `onSettled` handlers run. An operation has one run at a time. A run that a call waits for starts
  * at once. The others share `concurrency` slots of their own, so that slow handlers do not hold up the sending of writes.
  *
- * An entry's *duty* is its stored note that a handler has to run. It also holds the lease of the client that runs it.
+ * An entry's *handler state* is its stored note that a handler has to run. It also holds the lease of the client that runs it.
  */
 import { raceDeadline, WAIT_ENDED } from '../async.ts'
 import type { Settings } from '../client/options.ts'
 import type { WriteContext } from '../delivery/context.ts'
 import type { WaitBudget } from '../delivery/waiters.ts'
 import type { WriteObserver } from '../journal/journal.ts'
-import { isForm } from '../model/checkout-try.ts'
+import { isPaymentSession } from '../model/checkout-try.ts'
 import { isOpen } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
-import { getDuty, getOutcomeId, isUnhandled, withDuty } from '../model/handler-duty.ts'
+import { getHandlerState, getOutcomeId, isUnhandled, withHandlerState } from '../model/handler-state.ts'
 import type { OperationName } from '../model/key.ts'
 import { createSignal, Run, toOperationKey } from './run.ts'
-import { callHandler, createLeasedDuty, endRun, scheduleRerun, takeLease } from './run-steps.ts'
+import { callHandler, createLeasedHandlerState, endRun, scheduleRerun, takeLease } from './run-steps.ts'
 
 /** How long a call waits for its handler. A slower handler goes on after the call has returned. */
 const MAX_WAIT_MS = 5000
@@ -44,7 +44,7 @@ export class HandlerRunner implements WriteObserver {
     next: JournalEntry,
     hasCall: boolean,
   ): ((isWritten: boolean) => void) | undefined {
-    const { journal, receiver } = this.#context
+    const { journal, billingApi } = this.#context
     const isNewOutcome = !before || getOutcomeId(before) !== getOutcomeId(next)
     const needsRun = isNewOutcome && !next.contradiction && this.#canHandle(next)
     if (!needsRun) return undefined
@@ -52,13 +52,17 @@ export class HandlerRunner implements WriteObserver {
     // Another revision could decide the outcome instead. None can exist while the first is still open, unless that is a
     // checkout's payment session, or the server deduplicates by operation ID.
     const isOnlyRevision =
-      before && isOpen(before) && next.revision === 1 && !isForm(next) && !receiver.findDialect(next)?.takesByName
-    const isFree = !getDuty(next)?.lease && !this.#find(next) && !journal.closing.aborted
+      before &&
+      isOpen(before) &&
+      next.revision === 1 &&
+      !isPaymentSession(next) &&
+      !billingApi.findDialect(next)?.takesByName
+    const isFree = !getHandlerState(next)?.lease && !this.#find(next) && !journal.closing.aborted
     const canStartNow = isOnlyRevision && isFree && (hasCall || this.#hasFreeSlot)
     if (!canStartNow) return (isWritten) => isWritten && this.#runsByWrite.set(next, this.#enqueue(next, hasCall, true))
 
     // The write that settles the entry carries the lease, which saves two reads and a write.
-    Object.assign(next, withDuty(next, createLeasedDuty(journal, next)))
+    Object.assign(next, withHandlerState(next, createLeasedHandlerState(journal, next)))
     const run = this.#createRun(next)
     const written = createSignal<boolean>()
     run.isForCall = hasCall
@@ -81,7 +85,7 @@ export class HandlerRunner implements WriteObserver {
     entry: JournalEntry,
     budget: Pick<WaitBudget, 'deadlineAtMs' | 'signal'> | undefined,
   ): Promise<JournalEntry> {
-    if (!getDuty(entry)) return entry
+    if (!getHandlerState(entry)) return entry
 
     const { journal } = this.#context
     const id = toOperationKey(entry)
@@ -236,12 +240,12 @@ export class HandlerRunner implements WriteObserver {
 
   /** @returns whether the handler has succeeded, and that is stored */
   async #handle(run: Run, entry: JournalEntry): Promise<boolean> {
-    const { journal, receiver } = this.#context
+    const { journal, billingApi } = this.#context
     const handler = this.#settings.handlers.get(entry.kind)
     const { signal } = run.abandon
 
     // If the page or process was frozen since it took the lease, another client may have handled a newer outcome.
-    const hasLease = journal.clock.nowMs() < (getDuty(entry)?.lease?.untilMs ?? 0)
+    const hasLease = journal.clock.nowMs() < (getHandlerState(entry)?.lease?.untilMs ?? 0)
     if (!handler || !hasLease || journal.closing.aborted) {
       await endRun(journal, entry)
       return false
@@ -261,7 +265,7 @@ export class HandlerRunner implements WriteObserver {
 
     const ending = endRun(journal, entry, { done: getOutcomeId(entry) })
     // A call need not wait for that write. But a page often navigates next, which would abort it.
-    if (!receiver.runtime.isPage()) run.handled.resolve()
+    if (!billingApi.runtime.isPage()) run.handled.resolve()
     await ending
 
     run.isDue = false

@@ -131,7 +131,7 @@ export function watchHandlers(source: ScanSource): () => void {
     sleeping.abort(WAIT_ENDED)
   }
 
-  const stopWaking = source.receiver.runtime.onWake(() => scanWithin(0))
+  const stopWaking = source.billingApi.runtime.onWake(() => scanWithin(0))
   const stopObserving = observeRuns(source, (run) => {
     void run.ended.promise.then(() => scanWithin((run.retryAtMs ?? Infinity) - clock.nowMs()))
   })

@@ -30,12 +30,12 @@ export class Dispatcher {
    * @param countOpen counts the open entries of all endpoints and scopes
    */
   constructor(root: ClientInternals, clients: ScopeClients, countOpen: () => Promise<readonly OpenCount[]>) {
-    const { journal, receiver } = root
+    const { journal, billingApi } = root
     this.#root = root
     this.#clients = clients
     this.#stagger = new Stagger(journal.clock, clients)
 
-    const kinds = (): string[] => receiver.listKinds()
+    const kinds = (): string[] => billingApi.listKinds()
     this.#stopWatching = journal.store.watchScopes?.(journal.place.endpoint, kinds, (scope) => this.wake(scope))
     void this.#poll(countOpen)
   }
@@ -76,7 +76,7 @@ export class Dispatcher {
   async #poll(countOpen: () => Promise<readonly OpenCount[]>): Promise<void> {
     const { clock, place } = this.#root.journal
     const { signal } = this.#halt
-    const { hasLookUps, lookUpStates } = this.#root.receiver
+    const { hasLookUps, lookUpStates } = this.#root.billingApi
     const schedule = new LookUpSchedule(clock)
     const outageLog = new JournalOutageLog(this.#root.journal)
     let isFirst = true

@@ -5,11 +5,11 @@ import type { ScanSource } from '../settled/scan.ts'
 import type { ScopeClients } from './scope-clients.ts'
 import { Stagger } from './stagger.ts'
 
-export function toHandlerSource({ journal, receiver, settings }: ClientInternals, clients: ScopeClients): ScanSource {
+export function toHandlerSource({ journal, billingApi, settings }: ClientInternals, clients: ScopeClients): ScanSource {
   const stagger = new Stagger(journal.clock, clients)
   return {
     journal,
-    receiver,
+    billingApi,
     settings,
     place: { endpoint: settings.endpoint },
     visit: (scope, request) =>

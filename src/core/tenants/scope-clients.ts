@@ -12,7 +12,7 @@ import type { StepDetails } from '../journal/journal.ts'
 import type { JournalStore, OpenCount } from '../journal/store.ts'
 import { OPEN_STATES } from '../model/entry.ts'
 import type { AnyWriteDefinition } from '../model/operation.ts'
-import { Receiver } from '../receiver/receiver.ts'
+import { BillingApi } from '../billing-api/billing-api.ts'
 import { OutageGate } from './outage-gate.ts'
 
 export class ScopeClients {
@@ -36,7 +36,7 @@ export class ScopeClients {
   constructor(root: ClientInternals, onEvent: (event: BillingEvent, scope: string) => void) {
     this.#root = root
     this.#onEvent = onEvent
-    this.#gate = new OutageGate(root.receiver.runtime)
+    this.#gate = new OutageGate(root.billingApi.runtime)
   }
 
   get(scope: string): BillingClient {
@@ -71,7 +71,7 @@ export class ScopeClients {
       place,
       closing: closing.signal,
     })
-    const parts = { journal, receiver: new ScopeReceiver(root.receiver, closing.signal), warnings: root.warnings }
+    const parts = { journal, billingApi: new ScopeApi(root.billingApi, closing.signal), warnings: root.warnings }
     const client = assembleClient(settings, closing, parts, this.#gate.forScope(scope))
 
     client.subscribe((event) => {
@@ -127,10 +127,10 @@ class ScopeJournal extends Journal {
 }
 
 /** Shares the write definitions with all scopes, so that a definition outlives the client that registered it. */
-class ScopeReceiver extends Receiver {
+class ScopeApi extends BillingApi {
   override readonly definitions: Map<string, AnyWriteDefinition>
 
-  constructor(root: Receiver, closing: AbortSignal) {
+  constructor(root: BillingApi, closing: AbortSignal) {
     super(root.settings, root.runtime, closing)
     this.definitions = root.definitions
   }

@@ -16,7 +16,7 @@ import type { PassPlan } from '../scheduler/pass/plan.ts'
  * Such scopes take every second place instead, starting from a random one. So do those that were not read in time.
  */
 export async function orderScopes(root: ClientInternals, scopes: readonly string[], plan: PassPlan): Promise<string[]> {
-  const { journal, receiver } = root
+  const { journal, billingApi } = root
   if (scopes.length < 2) return [...scopes]
 
   const waiting = new Map<string, Waiting>()
@@ -32,7 +32,7 @@ export async function orderScopes(root: ClientInternals, scopes: readonly string
 
     for (const entry of page.value.entries) {
       if (!isDeliverable(entry) || entry.reason === 'no-credentials' || entry.reason === 'other-login') continue
-      if (!receiver.findDefinition(entry) || entry.notBeforeMs > journal.clock.nowMs()) continue
+      if (!billingApi.findDefinition(entry) || entry.notBeforeMs > journal.clock.nowMs()) continue
       recordWaiting(waiting, entry)
       if (entry.kind === 'charge') recordWaiting(waitingCharges, entry)
     }
@@ -40,7 +40,7 @@ export async function orderScopes(root: ClientInternals, scopes: readonly string
 
   const ordered = interleave(orderByWaiting(waiting), orderByWaiting(waitingCharges))
   const idle = scopes.filter((scope) => !waiting.has(scope))
-  const start = Math.floor(receiver.runtime.random() * idle.length)
+  const start = Math.floor(billingApi.runtime.random() * idle.length)
   return interleave(ordered, [...idle.slice(start), ...idle.slice(0, start)])
 }
 

@@ -5,9 +5,9 @@ import { assert, assertEqual, assertSameItems, collect, insert } from './helpers
 import { sampleEntry } from './samples.ts'
 import type { Sample } from './samples.ts'
 
-type Duty = EntryNotes['onSettled']
+type HandlerState = EntryNotes['onSettled']
 
-const withDuty = (sample: Sample, onSettled: Duty = { unseen: true }): JournalEntry => ({
+const withHandlerState = (sample: Sample, onSettled: HandlerState = { unseen: true }): JournalEntry => ({
   ...sampleEntry(sample),
   notes: { onSettled },
 })
@@ -32,22 +32,29 @@ export const HANDLER_CASES: Cases = {
       // A journal may also return entries that are not due.
       return entries.filter((entry) => entry.notes?.onSettled && entry.notes.onSettled.done !== getDone(entry))
     }
-    const due = (['succeeded', 'rejected', 'canceled'] as const).map((state) => withDuty({ operationId: state, state }))
-    const ofOtherScope = withDuty({ scope: 'org_2/test', state: 'succeeded' })
-    const ofOtherEndpoint = withDuty({ endpoint: 'https://other.example.com/', kind: 'credits', state: 'succeeded' })
-    const withoutDuty = sampleEntry({ operationId: 'old', state: 'succeeded' })
-    for (const entry of [...due, ofOtherScope, ofOtherEndpoint, withoutDuty, withDuty({})]) await insert(store, entry)
+    const due = (['succeeded', 'rejected', 'canceled'] as const).map((state) =>
+      withHandlerState({ operationId: state, state }),
+    )
+    const ofOtherScope = withHandlerState({ scope: 'org_2/test', state: 'succeeded' })
+    const ofOtherEndpoint = withHandlerState({
+      endpoint: 'https://other.example.com/',
+      kind: 'credits',
+      state: 'succeeded',
+    })
+    const withoutHandlerState = sampleEntry({ operationId: 'old', state: 'succeeded' })
+    for (const entry of [...due, ofOtherScope, ofOtherEndpoint, withoutHandlerState, withHandlerState({})])
+      await insert(store, entry)
     for (const limit of [1, 2, 100])
       assertSameItems(await list({ endpoint, scope }, limit), due, `in pages of ${limit}`)
     assertSameItems(await list({ endpoint }), [...due, ofOtherScope], 'of all scopes')
     assertSameItems(await list({ scope }), [...due, ofOtherEndpoint], 'of all endpoints')
 
-    const rejected = withDuty({ state: 'rejected' })
+    const rejected = withHandlerState({ state: 'rejected' })
     const done = { done: getDone(rejected) }
     const steps = [
       ['settled', rejected, true],
-      ['done', withDuty({ state: 'rejected' }, done), false],
-      ['settled in another way', withDuty({ state: 'succeeded' }, done), true],
+      ['done', withHandlerState({ state: 'rejected' }, done), false],
+      ['settled in another way', withHandlerState({ state: 'succeeded' }, done), true],
     ] as const
     for (const [index, [what, step, isDue]] of steps.entries()) {
       const entry = { ...step, version: index + 2 }

@@ -1,11 +1,11 @@
 /** Validation and defaults of the client's options. */
 import { describe, expect, test } from 'vitest'
 import { createBillingClient } from '../../../src/core/client/client.ts'
-import { standard } from '../../../src/core/receiver/standard.ts'
+import { standard } from '../../../src/core/billing-api/standard.ts'
 import { usageWrite } from '../../../src/core/model/builtin-writes.ts'
 import { defineWrite } from '../../../src/core/model/operation.ts'
 import { readReceipt } from '../../../src/core/model/receipt.ts'
-import { getWindowMarginMs } from '../../../src/core/receiver/key-window.ts'
+import { getWindowMarginMs } from '../../../src/core/billing-api/key-window.ts'
 import { readOptions } from '../../../src/core/client/options.ts'
 import type { BillingClientOptions } from '../../../src/core/client/options.ts'
 import { memoryJournal } from '../../../src/core/journal/memory.ts'

@@ -1,7 +1,7 @@
 /** Retry delays, and whether they fit into the time for which the server remembers a key. */
 import { describe, expect, test } from 'vitest'
-import { getKeyWindowMs } from '../../../src/core/receiver/key-window.ts'
-import { standard } from '../../../src/core/receiver/standard.ts'
+import { getKeyWindowMs } from '../../../src/core/billing-api/key-window.ts'
+import { standard } from '../../../src/core/billing-api/standard.ts'
 import {
   backgroundDelayMs,
   backoffMs,

@@ -16,7 +16,7 @@ import type { ReadTask } from '../../../src/core/journal/sqlite/protocol.ts'
 import { runRead } from '../../../src/core/journal/sqlite/reads.ts'
 import { ThreadClient } from '../../../src/core/journal/sqlite/thread-client.ts'
 import { isOpen } from '../../../src/core/model/entry.ts'
-import { getOutcomeId } from '../../../src/core/model/handler-duty.ts'
+import { getOutcomeId } from '../../../src/core/model/handler-state.ts'
 import { removeTree } from '../../support/files.ts'
 import { FLAGGED_SAMPLES, insertSamples } from './flagged-samples.ts'
 

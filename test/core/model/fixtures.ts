@@ -1,5 +1,5 @@
 /** Entries and events for the tests of the state machine. */
-import { standard } from '../../../src/core/receiver/standard.ts'
+import { standard } from '../../../src/core/billing-api/standard.ts'
 import { initEntry } from '../../../src/core/model/entry.ts'
 import { advance } from '../../../src/core/model/transitions.ts'
 import type { Claim, EntryDraft, JournalEntry } from '../../../src/core/model/entry.ts'

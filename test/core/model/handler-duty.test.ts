@@ -1,13 +1,18 @@
 import type { EntryState, JournalEntry } from 'billonce/extend'
 import { sampleEntry } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { decideHandling, decideNextDuty, getOutcomeId, withDuty } from '../../../src/core/model/handler-duty.ts'
+import {
+  decideHandling,
+  decideNextHandlerState,
+  getOutcomeId,
+  withHandlerState,
+} from '../../../src/core/model/handler-state.ts'
 
 const contradiction = { atMs: 1, attempt: null, word: 'refused', receipt: null, rejection: null } as const
 
 function createRevision(state: EntryState | 'contradicted', revision = 1): JournalEntry {
   const entry = sampleEntry({ state: state === 'contradicted' ? 'succeeded' : state, revision })
-  return withDuty(state === 'contradicted' ? { ...entry, contradiction } : entry, { unseen: true })
+  return withHandlerState(state === 'contradicted' ? { ...entry, contradiction } : entry, { unseen: true })
 }
 
 test.each<[(EntryState | 'contradicted')[], string[]]>([
@@ -43,7 +48,10 @@ test('a new outcome starts without the result, the runs and the backoff of the p
   const rejected = createRevision('rejected')
   const lease = { owner: 'tab#c1', untilMs: 5 }
   const duty = { done: getOutcomeId(rejected), runs: 7, retryAtMs: 9, lease }
-  const before = withDuty(rejected, duty)
-  expect(decideNextDuty(before, { ...before, misses: 1 }, true)).toBeUndefined()
-  expect(decideNextDuty(before, withDuty(createRevision('succeeded'), duty), false)).toEqual({ unseen: true, lease })
+  const before = withHandlerState(rejected, duty)
+  expect(decideNextHandlerState(before, { ...before, misses: 1 }, true)).toBeUndefined()
+  expect(decideNextHandlerState(before, withHandlerState(createRevision('succeeded'), duty), false)).toEqual({
+    unseen: true,
+    lease,
+  })
 })

@@ -16,7 +16,7 @@ import {
   readOperationId,
 } from '../../../src/core/model/key.ts'
 import type { OperationId, OperationName } from '../../../src/core/model/key.ts'
-import { standard } from '../../../src/core/receiver/standard.ts'
+import { standard } from '../../../src/core/billing-api/standard.ts'
 import type { JsonObject } from '../../../src/core/model/json.ts'
 import { fc } from '../../support/fast-check.ts'
 

@@ -1,9 +1,14 @@
 /** One moment in the life of a charge: its entry, the server's payments, and the results that are still on their way. */
-import { FORM_FIELD, TRY_FIELD } from '../../../src/core/model/checkout-try.ts'
+import { SESSION_FIELD, TRY_FIELD } from '../../../src/core/model/checkout-try.ts'
 import type { EntryEvent } from '../../../src/core/model/entry-event.ts'
 import type { JournalEntry } from '../../../src/core/model/entry.ts'
 import type { Evidence } from '../../../src/core/model/evidence.ts'
-import { decideHandling, decideNextDuty, getOutcomeId, withDuty } from '../../../src/core/model/handler-duty.ts'
+import {
+  decideHandling,
+  decideNextHandlerState,
+  getOutcomeId,
+  withHandlerState,
+} from '../../../src/core/model/handler-state.ts'
 import { judgeEvidence } from '../../../src/core/model/judgement.ts'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
 import { advance } from '../../../src/core/model/transitions.ts'
@@ -37,7 +42,7 @@ export interface State {
 }
 
 export function createState(server: Server): State {
-  const entry = named(server.isHosted ? { fingerprint: { [TRY_FIELD]: '1', [FORM_FIELD]: '1' } } : {})
+  const entry = named(server.isHosted ? { fingerprint: { [TRY_FIELD]: '1', [SESSION_FIELD]: '1' } } : {})
   return { server, nowMs: NAMED_AT_MS, entry, payments: [], requests: [], webhooks: [], lookUp: 'unused', handled: [] }
 }
 
@@ -59,11 +64,15 @@ export function storeEvent(state: State, event: EntryEvent): State {
   const next = advance(state.entry, event, state.nowMs)
   if (next === state.entry) return state
 
-  const duty = decideNextDuty(state.entry, next, true)
-  const entry = duty ? withDuty(next, duty) : next
+  const duty = decideNextHandlerState(state.entry, next, true)
+  const entry = duty ? withHandlerState(next, duty) : next
   if (decideHandling(entry, [entry]) !== 'run') return { ...state, entry }
 
-  return { ...state, entry: withDuty(entry, { done: getOutcomeId(entry) }), handled: [...state.handled, entry.state] }
+  return {
+    ...state,
+    entry: withHandlerState(entry, { done: getOutcomeId(entry) }),
+    handled: [...state.handled, entry.state],
+  }
 }
 
 export function storeResponse(state: State, attempt: number, verdict: Verdict): State {

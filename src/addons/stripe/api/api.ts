@@ -6,8 +6,8 @@ import type { JsonValue } from '../../../core/model/json.ts'
 import { getResponseFacts } from '../../../core/model/reply.ts'
 import type { Reply } from '../../../core/model/reply.ts'
 import { MINUTE_MS } from '../../../core/model/time.ts'
-import { isHostError } from '../../../core/receiver/host-error.ts'
-import type { Receiver } from '../../../core/receiver/receiver.ts'
+import { isHostError } from '../../../core/billing-api/host-error.ts'
+import type { BillingApi } from '../../../core/billing-api/billing-api.ts'
 import { accountHeaders, INTENTS_PATH, isSessionId, SESSIONS_PATH } from '../entry.ts'
 import type { PaymentEvents } from '../events.ts'
 import { API_VERSION, encodeForm, FORM_CONTENT_TYPE } from './form.ts'
@@ -38,7 +38,7 @@ export interface Card {
   readonly returnUrl: string | undefined
 }
 
-type StripeRequest = Parameters<Receiver['send']>[0]['request']
+type StripeRequest = Parameters<BillingApi['send']>[0]['request']
 
 type Query = Readonly<Record<string, string | undefined>>
 type Parser<T> = (json: JsonValue) => T | undefined
@@ -110,7 +110,7 @@ export function createdBetween(fromMs: number, toMs: number = Infinity): Query {
 }
 
 interface Connection {
-  readonly receiver: Receiver
+  readonly billingApi: BillingApi
   readonly secretKey: string
   readonly returnUrl: string
   readonly events: PaymentEvents
@@ -307,12 +307,12 @@ export class StripeApi {
    * @throws {SecretKeyError} the secret key is missing or was rejected; this request had no effect
    */
   async send(request: StripeRequest, maySend?: () => boolean): Promise<Reply> {
-    const { receiver, secretKey, events } = this.#connection
+    const { billingApi, secretKey, events } = this.#connection
     if (secretKey === '') throw new SecretKeyError('The secretKey is missing. Nothing was charged.')
 
     const freshHeaders = { authorization: `Bearer ${secretKey}`, 'stripe-version': API_VERSION }
     const response = await events.time(
-      () => receiver.send({ request, freshHeaders, ...(maySend && { maySend: maySend }) }),
+      () => billingApi.send({ request, freshHeaders, ...(maySend && { maySend: maySend }) }),
       (ended) => ({
         type: 'stripe-request',
         method: request.method,

@@ -1,9 +1,9 @@
 /** Card tokens at Checkout.com (https://api-reference.checkout.com/#operation/requestAPaymentOrPayout). */
 import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
 import { warnOnce } from '../../../core/model/warn-once.ts'
-import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
-import { apiDialect } from '../../../core/receiver/api-dialect.ts'
-import type { Dialect } from '../../../core/receiver/dialect.ts'
+import type { ApiResponse, ApiResult } from '../../../core/billing-api/api-description.ts'
+import { apiDialect } from '../../../core/billing-api/api-dialect.ts'
+import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
 import { assertOrderIdFits, assertProviderOptions, buildBody, buildUrl, requireToken, toPayment } from './shared.ts'
 import type { ProviderOptions } from './shared.ts'
@@ -15,7 +15,7 @@ import { assertWholeHundredths } from './units.ts'
  */
 const MAX_AMEX_REFERENCE_LENGTH = 30
 
-/** The errors that the shopper can fix, with the page's code. A used token may have paid in an earlier attempt. */
+/** The errors that the customer can fix, with the page's code. A used token may have paid in an earlier attempt. */
 const CARD_ERRORS: Readonly<Record<string, string>> = {
   card_expired: 'expired-card',
   token_expired: 'new-card-needed',

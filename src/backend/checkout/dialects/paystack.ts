@@ -1,9 +1,9 @@
 /** Paystack's hosted page (https://paystack.com/docs/api/transaction/). */
 import { mustBe } from '../../../core/errors.ts'
 import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
-import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
-import { apiDialect } from '../../../core/receiver/api-dialect.ts'
-import type { Dialect } from '../../../core/receiver/dialect.ts'
+import type { ApiResponse, ApiResult } from '../../../core/billing-api/api-description.ts'
+import { apiDialect } from '../../../core/billing-api/api-dialect.ts'
+import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
 import { assertProviderOptions, buildBody, buildUrl, toPayment } from './shared.ts'
 import type { ProviderOptions } from './shared.ts'
@@ -89,7 +89,7 @@ function read({ json: { status: hasWorked, code, data } }: ApiResponse): ApiResu
     case 'queued':
       return { status: 'processing', id }
     case 'success':
-      // `amount` includes the fees if the shopper bears them. `requested_amount` can be missing, or a string.
+      // `amount` includes the fees if the customer bears them. `requested_amount` can be missing, or a string.
       return toPayment(
         id,
         Math.min(data.amount, Number(data.requested_amount) || Infinity) / getFactor(currency),

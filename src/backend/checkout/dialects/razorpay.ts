@@ -1,8 +1,8 @@
 /** Razorpay's pop-up, which pays one of Razorpay's orders (https://razorpay.com/docs/api/orders/). */
 import { WITHOUT_GUESSES } from '../../../core/model/charge-status.ts'
-import type { ApiResponse, ApiResult } from '../../../core/receiver/api-description.ts'
-import { apiDialect } from '../../../core/receiver/api-dialect.ts'
-import type { Dialect } from '../../../core/receiver/dialect.ts'
+import type { ApiResponse, ApiResult } from '../../../core/billing-api/api-description.ts'
+import { apiDialect } from '../../../core/billing-api/api-dialect.ts'
+import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
 import { assertProviderOptions, buildBody, toPayment } from './shared.ts'
 import type { InPageOptions } from './shared.ts'
@@ -42,7 +42,7 @@ export function razorpay(options: InPageOptions = {}): Dialect {
             fixed: {
               amount,
               currency: currency.toUpperCase(),
-              // Not `receipt`, which has to be unique, so that an order could not get a second form.
+              // Not `receipt`, which has to be unique, so that an order could not get a second session.
               notes: { order_id: call.operationId },
               // An order does not show an authorization, so one that waits for a capture would look unpaid.
               payment: { capture: 'automatic' },

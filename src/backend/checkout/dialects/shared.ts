@@ -3,8 +3,8 @@ import { mustBe, throwInvalid } from '../../../core/errors.ts'
 import { isJsonObject, readJsonObject } from '../../../core/model/json.ts'
 import type { JsonObject } from '../../../core/model/json.ts'
 import { assertKnownOptions } from '../../../core/model/option-readers.ts'
-import type { ApiDialectOptions, ApiResult } from '../../../core/receiver/api-description.ts'
-import { HOSTED } from '../forms.ts'
+import type { ApiDialectOptions, ApiResult } from '../../../core/billing-api/api-description.ts'
+import { HOSTED } from '../sessions.ts'
 
 type ChargeBody = NonNullable<NonNullable<ApiDialectOptions['writes']['charge']>['body']>
 
@@ -45,7 +45,7 @@ export function buildUrl(getUrl: (orderId: string) => string, orderId: string, o
   return url
 }
 
-/** @throws {InvalidInputError} the page has sent no token, or has asked for a form */
+/** @throws {InvalidInputError} the page has sent no token, or has asked for a session */
 export function requireToken(paymentMethod: string | undefined, provider: string): string {
   mustBe(paymentMethod && paymentMethod !== HOSTED, 'paymentMethod', `a card token of ${provider}`)
   return paymentMethod
@@ -61,7 +61,7 @@ interface RequestFields {
   readonly defaults?: object
   /** These replace the user's. One that is `undefined` removes it. */
   readonly fixed: object
-  /** With one of these, the request for a form could charge by itself, or at another price. */
+  /** With one of these, the request for a session could charge by itself, or at another price. */
   readonly refused?: readonly string[]
 }
 

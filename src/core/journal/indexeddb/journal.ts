@@ -17,7 +17,7 @@ import { WriteQueue } from './write-queue.ts'
 import type { WriteRequest } from './write-queue.ts'
 import { createConnection, META_KEY, PRUNED_PREFIX, withFreezeSafeTimeout } from './connection.ts'
 import type { Connection, IndexName, Meta, PrunedRecord } from './connection.ts'
-import { listUnhandled, withDutyRecord } from './duties.ts'
+import { listUnhandled, withHandlerRecord } from './handler-records.ts'
 import { getRealmOwner, getStorageReport, isOwnerGone } from './owner-lock.ts'
 import { countOpen, listPage } from './listing.ts'
 import { decodeIndexedRow, listTouchedIds, toIndexedRow, toRowId } from './rows.ts'
@@ -55,8 +55,8 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
   // A spread would call the `owner` getter, which needs `crypto`.
   return Object.assign(core, {
     durable: true,
-    insert: (entry, seen) => call(() => changes.write(withDutyRecord(prepareInsert(entry, seen), entry))),
-    replace: (entry) => call(() => changes.write(withDutyRecord(prepareReplace(entry), entry))),
+    insert: (entry, seen) => call(() => changes.write(withHandlerRecord(prepareInsert(entry, seen), entry))),
+    replace: (entry) => call(() => changes.write(withHandlerRecord(prepareReplace(entry), entry))),
     remove: (entries) => call(() => changes.write(prepareRemove(entries))),
     get: (endpoint, key) =>
       call(async () => {

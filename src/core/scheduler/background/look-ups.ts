@@ -9,7 +9,7 @@ import { getPageSize } from '../../journal/journal.ts'
 import type { Page } from '../../journal/store.ts'
 import type { JournalEntry } from '../../model/entry.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../model/time.ts'
-import type { LookUpFinding } from '../../receiver/receiver.ts'
+import type { LookUpFinding } from '../../billing-api/billing-api.ts'
 import type { Clock } from '../../runtime.ts'
 
 /** Longer than the slowest bank debit takes. An older entry has been abandoned, or has an alert. */
@@ -74,10 +74,10 @@ export class LookUpQueue {
    * @param signal stops the look-ups
    */
   async scan(maxAgeMs: number, signal: AbortSignal): Promise<void> {
-    const { journal, receiver } = this.#context
+    const { journal, billingApi } = this.#context
     const { store } = journal
-    // Without `skipResting`, because a form's rest may end while it is queued.
-    const filter = { ...journal.place, states: receiver.lookUpStates }
+    // Without `skipResting`, because a session's rest may end while it is queued.
+    const filter = { ...journal.place, states: billingApi.lookUpStates }
     const due: JournalEntry[] = []
     const read = (after?: string): Promise<Page> =>
       store.listNewest?.(filter, after ? getPageSize(due.length) : FIRST_PAGE_SIZE, after) ??
@@ -98,13 +98,13 @@ export class LookUpQueue {
 
   /** Queues those of the entries that can be looked up. Young `accepted` ones go first, because a customer is waiting. */
   add(entries: readonly JournalEntry[], isRepeat: boolean, signal: AbortSignal): void {
-    const { receiver, throttle } = this.#context
+    const { billingApi, throttle } = this.#context
     if (signal.aborted) return
 
     const items = new Map(this.#items.map((item) => [item.key, item]))
     for (const entry of entries) {
       const { key, namedAtMs, state } = entry
-      if (needsEvidence(entry) && receiver.findLookUp(entry) && !(isRepeat && items.has(key)))
+      if (needsEvidence(entry) && billingApi.findLookUp(entry) && !(isRepeat && items.has(key)))
         items.set(key, { key, isAccepted: state === 'accepted', namedAtMs, isRepeat })
     }
     this.#items = [...items.values()].sort(
@@ -117,7 +117,7 @@ export class LookUpQueue {
   }
 
   async *#takeEach(): AsyncGenerator<Item> {
-    const { lookUpPause, runtime } = this.#context.receiver
+    const { lookUpPause, runtime } = this.#context.billingApi
     let peak = 0
     this.#isRunning = true
 
@@ -141,9 +141,9 @@ export class LookUpQueue {
 
   /** Never rejects: failures are emitted as events. */
   async #lookUp({ key, isRepeat }: Item): Promise<void> {
-    const { journal, receiver } = this.#context
+    const { journal, billingApi } = this.#context
     const lookUp = async (entry: JournalEntry): Promise<LookUpFinding> => {
-      const finding = await receiver.lookUp(entry)
+      const finding = await billingApi.lookUp(entry)
       return isRepeat && finding.found === 'nothing' ? { found: 'unclear' } : finding
     }
 
@@ -151,7 +151,7 @@ export class LookUpQueue {
     const entry = await journal.get(key).catch(() => undefined)
     if (!entry || !needsEvidence(entry) || this.#signal?.aborted) return
 
-    // Checked here and not when it is queued. A form that is late in a long queue would otherwise miss every other round.
-    if (!receiver.isResting(entry)) await reconcileEntry(this.#context, entry, { lookUp })
+    // Checked here and not when it is queued. A session that is late in a long queue would otherwise miss every other round.
+    if (!billingApi.isResting(entry)) await reconcileEntry(this.#context, entry, { lookUp })
   }
 }

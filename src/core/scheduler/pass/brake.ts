@@ -13,7 +13,7 @@ import { raceDeadline } from '../../async.ts'
 import type { DeliveryResult } from '../../delivery/waiters.ts'
 import { isSettledByResponse, isStoppedWithoutResult } from '../../model/entry.ts'
 import type { JournalEntry } from '../../model/entry.ts'
-import type { Receiver } from '../../receiver/receiver.ts'
+import type { BillingApi } from '../../billing-api/billing-api.ts'
 import { getOrigin, MAX_STOPS_IN_A_ROW } from '../outage.ts'
 
 /** How long the first writes of a kind go ahead of the others. They may hang for a reason of their own. */
@@ -59,8 +59,8 @@ export class PassBrake {
    * @param isTest admits the entry in any case
    * @returns `undefined` if the entry must stay unsent, because an outage would stop it too
    */
-  async admit(entry: JournalEntry, receiver: Receiver, isTest = false): Promise<Release | undefined> {
-    const { runtime } = receiver
+  async admit(entry: JournalEntry, billingApi: BillingApi, isTest = false): Promise<Release | undefined> {
+    const { runtime } = billingApi
     const levels = listLevels(entry)
     if (isTest) this.#testsLeft -= 1
 
@@ -76,7 +76,7 @@ export class PassBrake {
     }
 
     // Writes without a key, and those of an `apiDialect`, stop even at a server that has long worked.
-    const canStop = !entry.keyed || receiver.findDialect(entry)?.lacksKind !== undefined
+    const canStop = !entry.keyed || billingApi.findDialect(entry)?.lacksKind !== undefined
     const joined = levels.map(({ id, member }, index) => {
       const isKind = index === 0
       const cautiousUntilMs = isKind && canStop ? runtime.monotonicMs() + MAX_HEAD_START_MS : 0

@@ -18,20 +18,20 @@ export class PassReconciler {
     this.#context = context
     this.#plan = plan
     this.#isOver = isOver
-    if (context.receiver.hasLookUps) this.summary = NO_LOOK_UPS
+    if (context.billingApi.hasLookUps) this.summary = NO_LOOK_UPS
   }
 
   /** Looks up the entries that need evidence, each at most once a pass. */
   async lookUp(): Promise<void> {
-    const { journal, receiver, throttle } = this.#context
+    const { journal, billingApi, throttle } = this.#context
     const before = this.summary
     if (!before || this.#isOver()) return
     const untilMs = journal.clock.monotonicMs() + this.#plan.deadlineMs
 
-    // A form whose rest ends during the pass has to be listed, or it would wait for the next pass.
-    const nowMs = receiver.runtime.nowMs()
+    // A session whose rest ends during the pass has to be listed, or it would wait for the next pass.
+    const nowMs = billingApi.runtime.nowMs()
     const period = { fromMs: nowMs, untilMs: nowMs + this.#plan.deadlineMs }
-    const canRest = receiver.settings.dialects.some((dialect) => dialect.isResting !== undefined)
+    const canRest = billingApi.settings.dialects.some((dialect) => dialect.isResting !== undefined)
 
     const looking = reconcileWithDialects(this.#context, {
       skipResting: canRest ? period : undefined,

@@ -1,20 +1,20 @@
-/** What an order's forms mean for the page and for a new try, as pure functions. */
-import { isForm } from '../../core/model/checkout-try.ts'
+/** What an order's sessions mean for the page and for a new try, as pure functions. */
+import { isPaymentSession } from '../../core/model/checkout-try.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
 import { findField, isJsonObject } from '../../core/model/json.ts'
 import { readActionUrl } from '../../core/model/outcome.ts'
 import { parseReceived } from '../../core/model/parse-json.ts'
 import { DAY_MS } from '../../core/model/time.ts'
-import { readNextAction } from '../../core/receiver/api-response.ts'
+import { readNextAction } from '../../core/billing-api/api-response.ts'
 import type { PageAnswer } from '../page-routes/responses.ts'
 import type { LookUp } from './open-payment.ts'
 import { CHECKING, hasPrice } from './rules.ts'
 import type { Price } from './rules.ts'
 
-/** A look-up closes a form after 34 days (core/receiver/status-look-up.ts), so she has four days to pay in it. */
+/** A look-up closes a session after 34 days (core/billing-api/status-look-up.ts), so she has four days to pay in it. */
 const MAX_HANDED_OUT_MS = 30 * DAY_MS
 
-/** What the page passes as `paymentMethod` to get a form. */
+/** What the page passes as `paymentMethod` to get a session. */
 export const HOSTED = 'hosted'
 
 /**
@@ -27,7 +27,7 @@ const UNIQUE_FIELDS: ReadonlyMap<string, string> = new Map([
 ])
 
 /**
- * Returns a sentence for the log if a reused value may be why the provider made no form, and otherwise `''`. It goes by the
+ * Returns a sentence for the log if a reused value may be why the provider made no session, and otherwise `''`. It goes by the
  * request, because Razorpay has one error code for all bad input.
  */
 export function explainUniqueField({ attempts, dialect, request }: JournalEntry): string {
@@ -36,40 +36,40 @@ export function explainUniqueField({ attempts, dialect, request }: JournalEntry)
   return ` Your body() sets ${field}, which has to be unique for each payment session. With the order's ID there, a changed cart cannot be paid.`
 }
 
-export function isOpenForm(entry: JournalEntry): entry is AcceptedEntry {
-  return entry.state === 'accepted' && isForm(entry) && !entry.contradiction
+export function isOpenSession(entry: JournalEntry): entry is AcceptedEntry {
+  return entry.state === 'accepted' && isPaymentSession(entry) && !entry.contradiction
 }
 
-/** Whether the shopper can still pay in this form: it is open, or we have closed it, for its age or by evidence. */
-export function isPayableForm(entry: JournalEntry): boolean {
+/** Whether the customer can still pay in this session: it is open, or we have closed it, for its age or by evidence. */
+export function isPayableSession(entry: JournalEntry): boolean {
   return (
-    isOpenForm(entry) || (entry.state === 'rejected' && entry.rejection.formId !== undefined && !entry.contradiction)
+    isOpenSession(entry) || (entry.state === 'rejected' && entry.rejection.formId !== undefined && !entry.contradiction)
   )
 }
 
 /**
- * Decides what the page hears about an order that has no paid or running try, except perhaps in a form.
+ * Decides what the page hears about an order that has no paid or running try, except perhaps in a session.
  *
  * @param lookUps the request's look-ups, by key
- * @returns `undefined` if no form is for this price, and each open one was found unpaid
+ * @returns `undefined` if no session is for this price, and each open one was found unpaid
  */
-export function answerForms(
+export function answerSessions(
   revisions: readonly JournalEntry[],
   lookUps: ReadonlyMap<string, LookUp>,
   price: Price,
   nowMs: number,
 ): PageAnswer | undefined {
-  const results = revisions.filter(isPayableForm).map(({ key }) => lookUps.get(key)?.result)
+  const results = revisions.filter(isPayableSession).map(({ key }) => lookUps.get(key)?.result)
   if (results.some((result) => result?.kind === 'in-progress' && result.progress === 'processing'))
     return { status: 'processing' }
-  const open = revisions.filter(isOpenForm)
-  const present = open.findLast((form) => hasPrice(form, price) && nowMs < form.namedAtMs + MAX_HANDED_OUT_MS)
+  const open = revisions.filter(isOpenSession)
+  const present = open.findLast((session) => hasPrice(session, price) && nowMs < session.namedAtMs + MAX_HANDED_OUT_MS)
   if (present) return handOut(present)
-  // A closed form without an answer does not count. The provider may have deleted it, and no alert would free the order.
+  // A closed session without an answer does not count. The provider may have deleted it, and no alert would free the order.
   return open.every(({ key }) => lookUps.get(key)?.result.kind === 'in-progress') ? undefined : CHECKING
 }
 
-/** A form keeps its first link and data, because a look-up may have none. */
+/** A session keeps its first link and data, because a look-up may have none. */
 function handOut({ nextAction, progress }: AcceptedEntry): PageAnswer {
   if (progress === 'processing') return { status: 'processing' }
   const action = readNextAction(nextAction)

@@ -3,7 +3,7 @@
  * these rules through `apiDialect`, so that a page's client does not bundle them.
  */
 import { PRUNED } from '../model/amounts.ts'
-import { awaitsDecision, isCheckoutTry, isForm } from '../model/checkout-try.ts'
+import { awaitsDecision, isCheckoutTry, isPaymentSession } from '../model/checkout-try.ts'
 import { getEntryBase, isFinal } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { toEvidenceRecord } from '../model/evidence.ts'
@@ -15,7 +15,7 @@ import type { OpenFinding } from './dialect.ts'
 /** Returns the next version, or the entry itself. */
 export function applyLookUpToTry(entry: JournalEntry, finding: Evidence | OpenFinding, nowMs: number): JournalEntry {
   if (finding.found !== 'unclear') return stopIfReceiptDiffers(entry, finding)
-  const isUnpaid = finding.open?.progress === 'requires_action' && entry.state === 'accepted' && isForm(entry)
+  const isUnpaid = finding.open?.progress === 'requires_action' && entry.state === 'accepted' && isPaymentSession(entry)
   return isUnpaid ? { ...entry, version: entry.version + 1, notes: { ...entry.notes, unpaidAtMs: nowMs } } : entry
 }
 
@@ -26,7 +26,7 @@ export function applyLookUpToTry(entry: JournalEntry, finding: Evidence | OpenFi
 function stopIfReceiptDiffers(entry: JournalEntry, evidence: Evidence): JournalEntry {
   const isPayable = entry.state === 'rejected' ? entry.rejection.formId : !isFinal(entry)
   if (evidence.found !== 'applied' || !isCheckoutTry(entry) || !isPayable || awaitsDecision(entry)) return entry
-  // A closed form can be paid after it was pruned.
+  // A closed session can be paid after it was pruned.
   const expected = (entry.expected[PRUNED] as JsonObject | undefined) ?? entry.expected
   if (matchesRequest(expected, evidence.receipt)) return entry
   return {

@@ -1,20 +1,20 @@
 /**
- * A duty is the record that `onSettled` has to run for an entry's final outcome. It is stored in `notes.onSettled`, in the
+ * A handler state is the record that `onSettled` has to run for an entry's final outcome. It is stored in `notes.onSettled`, in the
  * same write as the entry. Otherwise a crash between two writes could leave a paid order whose handler never runs.
  */
 import { isFinal } from './entry.ts'
 import type { EntryNotes, JournalEntry } from './entry.ts'
 import { chooseDecidingRevision } from './revisions.ts'
 
-export type Duty = NonNullable<EntryNotes['onSettled']>
+export type HandlerState = NonNullable<EntryNotes['onSettled']>
 
-export function getDuty(entry: JournalEntry | undefined): Duty | undefined {
+export function getHandlerState(entry: JournalEntry | undefined): HandlerState | undefined {
   return entry?.notes?.onSettled
 }
 
-/** Returns the entry with this duty. Its version stays the same. */
-export function withDuty(entry: JournalEntry, duty: Duty): JournalEntry {
-  return { ...entry, notes: { ...entry.notes, onSettled: duty } }
+/** Returns the entry with this handler state. Its version stays the same. */
+export function withHandlerState(entry: JournalEntry, handlerState: HandlerState): JournalEntry {
+  return { ...entry, notes: { ...entry.notes, onSettled: handlerState } }
 }
 
 /**
@@ -25,35 +25,35 @@ export function getOutcomeId(entry: JournalEntry): string | undefined {
   return isFinal(entry) ? `${entry.state} ${Math.floor(entry.settledAtMs)}` : undefined
 }
 
-/** Whether the entry has a duty, and a final outcome that was neither handled nor dropped. */
+/** Whether the entry has a handler state, and a final outcome that was neither handled nor dropped. */
 export function isUnhandled(entry: JournalEntry): boolean {
-  const duty = getDuty(entry)
-  return duty !== undefined && isFinal(entry) && duty.done !== getOutcomeId(entry)
+  const handlerState = getHandlerState(entry)
+  return handlerState !== undefined && isFinal(entry) && handlerState.done !== getOutcomeId(entry)
 }
 
 /**
- * Returns the duty with which the next version of an entry has to be stored, or `undefined` if that version is right as
- * it is. An entry that is final already gets no duty, so that adding a handler replays no history.
+ * Returns the handler state with which the next version of an entry has to be stored, or `undefined` if that version is right as
+ * it is. An entry that is final already gets no handler state, so that adding a handler replays no history.
  *
  * @param before the stored version, or `undefined` for a new entry
- * @param isWanted this client has a handler for the kind, or an earlier revision has a duty
+ * @param isWanted this client has a handler for the kind, or an earlier revision has a handler state
  */
-export function decideNextDuty(
+export function decideNextHandlerState(
   before: JournalEntry | undefined,
   next: JournalEntry,
   isWanted: boolean,
-): Duty | undefined {
-  const duty = getDuty(before)
-  if (!before || !duty) {
+): HandlerState | undefined {
+  const handlerState = getHandlerState(before)
+  if (!before || !handlerState) {
     const staysFinal = before && isFinal(before) && isFinal(next)
     return isWanted && !staysFinal ? { unseen: true } : undefined
   }
 
-  const isDutyCurrent = getDuty(next) && getOutcomeId(before) === getOutcomeId(next)
-  if (isDutyCurrent) return undefined
+  const isHandlerStateCurrent = getHandlerState(next) && getOutcomeId(before) === getOutcomeId(next)
+  if (isHandlerStateCurrent) return undefined
 
   // The lease stays, because the handler may still be running for the previous outcome.
-  return { unseen: true, ...(duty.lease && { lease: duty.lease }) }
+  return { unseen: true, ...(handlerState.lease && { lease: handlerState.lease }) }
 }
 
 /**

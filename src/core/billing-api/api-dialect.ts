@@ -2,7 +2,7 @@
 import { mustBe, throwInvalid } from '../errors.ts'
 import { toCanonicalJson } from '../model/canonical-json.ts'
 import { awaitsDecision } from '../model/checkout-try.ts'
-import { isRestingForm } from '../model/form-rest.ts'
+import { isSessionInBackoff } from '../model/session-backoff.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { HEADER_NAME } from '../model/headers.ts'
 import { readName } from '../model/identifiers.ts'
@@ -18,7 +18,7 @@ import {
   correctResponse,
   readApiLookUp,
   readNextAction,
-  requireUsableForm,
+  requireUsableSession,
 } from './api-response.ts'
 import { NO_KEY_HEADER } from './dialect.ts'
 import type { Dialect, EntryLookUp } from './dialect.ts'
@@ -148,11 +148,11 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
     ...(correctStatus && { correctResponse: (reply) => correctResponse(reply, correctStatus) }),
     classify(reply, asked) {
       const verdict = classify(reply, asked)
-      return writes.get(asked.definition.kind)?.hosted ? requireUsableForm(verdict, asked) : verdict
+      return writes.get(asked.definition.kind)?.hosted ? requireUsableSession(verdict, asked) : verdict
     },
     lookUp: lookUp && { ...lookUp, read: readLookUp },
     applyLookUp: applyLookUpToTry,
-    isResting: (entry, nowMs) => isRestingForm(entry, nowMs) || awaitsDecision(entry),
+    isResting: (entry, nowMs) => isSessionInBackoff(entry, nowMs) || awaitsDecision(entry),
     readNextAction,
     ...(statusLookUps.size > 0 && { statusLookUps }),
     ...(writes.get('charge')?.hosted && { isHosted: true }),

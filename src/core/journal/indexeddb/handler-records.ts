@@ -1,12 +1,12 @@
 /**
  * Finds the entries that `onSettled` has to handle, without reading the old ones. An index would need a new version of
  * the database, and billonce 0.7.0 would drop an indexed field when it rewrites the row. So an entry has a small record
- * beside it from when it gets its duty until that is done, whichever version settles it in between.
+ * beside it from when it gets its handler state until that is done, whichever version settles it in between.
  */
 import { getMany, promisifyRequest } from 'idb-keyval'
 import { isOpen } from '../../model/entry.ts'
 import type { JournalEntry } from '../../model/entry.ts'
-import { getDuty, isUnhandled } from '../../model/handler-duty.ts'
+import { getHandlerState, isUnhandled } from '../../model/handler-state.ts'
 import type { Cursor, InsertResult, ListFilter, Page } from '../store.ts'
 import type { Connection } from './connection.ts'
 import { toRowId, tryDecodeRow } from './rows.ts'
@@ -14,20 +14,20 @@ import type { Row } from './rows.ts'
 import type { WriteRequest } from './write-queue.ts'
 
 /** The records' keys are arrays, and all other keys are strings. Their values have no field, so they are in no index. */
-type DutyKey = [prefix: 'duty', endpoint: string, scope: string, key: string]
+type HandlerRecordKey = [prefix: 'duty', endpoint: string, scope: string, key: string]
 
 /** Extends the write of an entry, so that it also keeps the entry's record, and the Web Lock for its handler's lease. */
-export function withDutyRecord<T extends InsertResult | boolean>(
+export function withHandlerRecord<T extends InsertResult | boolean>(
   request: WriteRequest<T>,
   entry: JournalEntry,
 ): WriteRequest<T> {
-  const duty = getDuty(entry)
-  if (!duty) return request
+  const handlerState = getHandlerState(entry)
+  if (!handlerState) return request
 
-  const id: DutyKey = ['duty', entry.endpoint, entry.scope, entry.key]
+  const id: HandlerRecordKey = ['duty', entry.endpoint, entry.scope, entry.key]
   const rowId = toRowId(entry)
   const isOwed = isOpen(entry) || isUnhandled(entry)
-  const claim = request.claim ?? duty.lease ?? null
+  const claim = request.claim ?? handlerState.lease ?? null
 
   return {
     touches: request.touches,
@@ -43,12 +43,12 @@ export function withDutyRecord<T extends InsertResult | boolean>(
 
       // Our write lost. Keep the Web Lock if our handler is still running, or another tab would run it a second time.
       const stored: Row | undefined = await promisifyRequest(store.get(rowId))
-      return [result, storedLease ?? getDuty(stored && tryDecodeRow(stored))?.lease ?? null]
+      return [result, storedLease ?? getHandlerState(stored && tryDecodeRow(stored))?.lease ?? null]
     },
   }
 }
 
-/** Reads only the keys of the open entries that have a duty, and decodes none of them. */
+/** Reads only the keys of the open entries that have a handler state, and decodes none of them. */
 export async function listUnhandled(
   database: Connection,
   { endpoint, scope }: Pick<ListFilter, 'endpoint' | 'scope'>,
@@ -58,7 +58,9 @@ export async function listUnhandled(
   const place = endpoint === undefined ? [] : [endpoint, scope].filter((part) => part !== undefined)
   // Arrays sort after strings, so `[...prefix, []]` sorts just after every key with that prefix.
   const range = IDBKeyRange.bound(after ? JSON.parse(after) : ['duty', ...place], ['duty', ...place, []], true)
-  const owed = (await database.use('readonly', (store) => promisifyRequest(store.getAllKeys(range)))) as DutyKey[]
+  const owed = (await database.use('readonly', (store) =>
+    promisifyRequest(store.getAllKeys(range)),
+  )) as HandlerRecordKey[]
   if (owed.length === 0) return { entries: [], unreadable: 0 }
 
   const open = new Set(
@@ -66,8 +68,8 @@ export async function listUnhandled(
       promisifyRequest(store.index('open').getAllKeys(IDBKeyRange.bound(place, [...place, []]))),
     ),
   )
-  const toId = ([, itsEndpoint, , key]: DutyKey): string => toRowId({ endpoint: itsEndpoint, key })
-  const isInScope = ([, , itsScope]: DutyKey): boolean => itsScope === (scope ?? itsScope)
+  const toId = ([, itsEndpoint, , key]: HandlerRecordKey): string => toRowId({ endpoint: itsEndpoint, key })
+  const isInScope = ([, , itsScope]: HandlerRecordKey): boolean => itsScope === (scope ?? itsScope)
   const settled = owed.filter((id) => !open.has(toId(id)) && isInScope(id))
 
   // A row is missing if billonce 0.7.0 has pruned it.

@@ -34,8 +34,8 @@ const NOT_ABOUT_THE_WRITE = [401, 407, 408, 425, 429]
 const GATEWAY_STATUSES = [502, 503, 504]
 
 /**
- * The field of a stored `nextAction` that holds a hosted form's `data` as a JSON string. Every version removes fields such
- * as `client_secret` from an object that it stores, and the shopper could not return to her form without them.
+ * The field of a stored `nextAction` that holds a hosted session's `data` as a JSON string. Every version removes fields such
+ * as `client_secret` from an object that it stores, and the customer could not return to her session without them.
  */
 const STORED_DATA = 'billonceData'
 
@@ -124,8 +124,8 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
   return fallback
 }
 
-/** A new form counts as not understood if it cannot be looked up, or if the shopper cannot open it. */
-export function requireUsableForm(verdict: Verdict, { key }: Asked): Verdict {
+/** A new session counts as not understood if it cannot be looked up, or if the customer cannot open it. */
+export function requireUsableSession(verdict: Verdict, { key }: Asked): Verdict {
   if (verdict.kind !== 'accepted') return verdict
   const { receipt, progress, nextAction } = verdict
   const canOpen = readActionUrl(nextAction) !== undefined || (isJsonObject(nextAction) && STORED_DATA in nextAction)

@@ -1,7 +1,7 @@
 /** The `backend()` dialect, whose server deduplicates by operation ID instead of by key. */
 import { describe, expect, test } from 'vitest'
-import { backend } from '../../../src/core/receiver/backend.ts'
-import { getKeyWindowMs } from '../../../src/core/receiver/key-window.ts'
+import { backend } from '../../../src/core/billing-api/backend.ts'
+import { getKeyWindowMs } from '../../../src/core/billing-api/key-window.ts'
 import { defineChargeWrite, usageWrite } from '../../../src/core/model/builtin-writes.ts'
 import type { HttpReply } from '../../../src/core/model/reply.ts'
 

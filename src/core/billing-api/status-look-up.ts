@@ -1,6 +1,6 @@
 /** The `statusPath` of an `apiDialect` route: fetches an `accepted` write by the server's ID. */
 import { mustBe } from '../errors.ts'
-import { isCheckoutTry, isForm } from '../model/checkout-try.ts'
+import { isCheckoutTry, isPaymentSession } from '../model/checkout-try.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import type { Finding } from '../model/evidence.ts'
 import { readPath } from '../model/operation.ts'
@@ -12,8 +12,8 @@ import { DAY_MS } from '../model/time.ts'
 import { warnOnce } from '../model/warn-once.ts'
 import type { Dialect, EntryLookUp, OpenFinding } from './dialect.ts'
 
-/** Four days after the routes have stopped handing a form out, and one day before `start()` stops asking for it. */
-const MAX_OPEN_FORM_MS = 34 * DAY_MS
+/** Four days after the routes have stopped handing a session out, and one day before `start()` stops asking for it. */
+const MAX_OPEN_SESSION_MS = 34 * DAY_MS
 
 interface StatusRoute {
   readonly statusPath: string
@@ -34,7 +34,7 @@ export function assertStatusPath(statusPath: unknown, field: string): void {
 }
 
 /**
- * Returns `undefined` if the entry is neither `accepted` nor a closed form, or has no ID of the server's. A mistake in the
+ * Returns `undefined` if the entry is neither `accepted` nor a closed session, or has no ID of the server's. A mistake in the
  * description would leave paid writes `accepted` without any sign, so each one is logged.
  */
 export function createStatusLookUp(route: StatusRoute, entry: JournalEntry): EntryLookUp | undefined {
@@ -76,15 +76,15 @@ function findServerId(entry: JournalEntry): string | undefined {
   return entry.state === 'rejected' ? entry.rejection.formId : undefined
 }
 
-/** Closes an old form that is still unpaid, or open entries would pile up. With `ofOneTry`, a later payment counts. */
+/** Closes an old session that is still unpaid, or open entries would pile up. With `ofOneTry`, a later payment counts. */
 function closeIfAbandoned(
   entry: JournalEntry,
   formId: string,
   { progress }: NonNullable<OpenFinding['open']>,
   { status, receivedAtMs }: HttpReply,
 ): Finding | undefined {
-  const isOld = entry.state === 'accepted' && receivedAtMs - entry.namedAtMs >= MAX_OPEN_FORM_MS
-  if (!isOld || !isForm(entry) || progress !== 'requires_action') return undefined
+  const isOld = entry.state === 'accepted' && receivedAtMs - entry.namedAtMs >= MAX_OPEN_SESSION_MS
+  if (!isOld || !isPaymentSession(entry) || progress !== 'requires_action') return undefined
   return {
     found: 'not-applied',
     rejection: { kind: 'not-applied', code: 'abandoned', status, behindKey: true, ofOneTry: true, formId },

@@ -1,8 +1,8 @@
 /** How the standard dialect classifies each response, both on the first attempt and after a lost response. */
 import { describe, expect, test, vi } from 'vitest'
-import type { Asked } from '../../../src/core/receiver/dialect.ts'
-import { standard } from '../../../src/core/receiver/standard.ts'
-import type { StandardOptions } from '../../../src/core/receiver/standard.ts'
+import type { Asked } from '../../../src/core/billing-api/dialect.ts'
+import { standard } from '../../../src/core/billing-api/standard.ts'
+import type { StandardOptions } from '../../../src/core/billing-api/standard.ts'
 import { creditsWrite, defineChargeWrite, usageWrite } from '../../../src/core/model/builtin-writes.ts'
 import { defineWrite } from '../../../src/core/model/operation.ts'
 import type { AnyWriteDefinition } from '../../../src/core/model/operation.ts'
