@@ -40,11 +40,11 @@ async function work(url: string): Promise<void> {
 /** Starts the server and the worker, kills and restarts the worker, and counts the charges. */
 async function watch(): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-crash-'))
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   let kill: (() => void) | undefined
   const server = await startServer({
     async handle(request) {
-      const delivery = await receiver.handle(request)
+      const delivery = await fakeApi.handle(request)
       // The charge is made, but the response is not sent yet, so only the server knows about it.
       kill?.()
       return delivery
@@ -60,12 +60,12 @@ async function watch(): Promise<void> {
     kill = () => {
       first.kill('SIGKILL')
       kill = undefined
-      console.log(`receiver  charges made: ${receiver.ledger.effects.length}; killing the worker before the response`)
+      console.log(`receiver  charges made: ${fakeApi.ledger.effects.length}; killing the worker before the response`)
     }
     await once(first, 'exit')
 
     await once(start(), 'exit')
-    const { requests, effects } = receiver.ledger
+    const { requests, effects } = fakeApi.ledger
     const keys = new Set(requests.map((request) => request.key)).size
     const bodies = new Set(requests.map((request) => request.body)).size
     console.log(

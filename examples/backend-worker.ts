@@ -71,8 +71,8 @@ const events: readonly BusinessEvent[] = [
   { kind: 'image-rendered', image: 'img-55', customer: 'cus_ada', credits: 4 },
 ]
 
-const receiver = createFakeApi({ faults: [chaos({ probability: 0.6, seed: 4 })] })
-const server = process.env['BILLING_URL'] === undefined ? await startServer(receiver) : undefined
+const fakeApi = createFakeApi({ faults: [chaos({ probability: 0.6, seed: 4 })] })
+const server = process.env['BILLING_URL'] === undefined ? await startServer(fakeApi) : undefined
 
 const billing = createBillingClient({
   baseUrl: process.env['BILLING_URL'] ?? server?.url ?? '',
@@ -116,7 +116,7 @@ try {
   await server?.close()
 }
 if (server) {
-  const { requests, effects, duplicates } = receiver.ledger.summary()
+  const { requests, effects, duplicates } = fakeApi.ledger.summary()
   console.log(`fake server: requests: ${requests}, effects: ${effects}, duplicates: ${duplicates}`)
 }
 

@@ -6,7 +6,7 @@ import { accounts } from './accounts.ts'
 import type { FaultSwitch, ApiState, RequestSummary, FaultName } from './dev-api.ts'
 
 export interface FakeApi {
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   /** Without a trailing slash. */
   readonly url: string
   readonly isReachable: boolean
@@ -34,33 +34,33 @@ export const accountsByToken: Readonly<Record<string, string>> = Object.fromEntr
 )
 
 export async function startFakeApi(): Promise<FakeApi> {
-  const receiver = createFakeApi({ accounts: accountsByToken, keyRetentionMs: 30 * 86_400_000 })
-  const server = await startServer(receiver)
+  const fakeApi = createFakeApi({ accounts: accountsByToken, keyRetentionMs: 30 * 86_400_000 })
+  const server = await startServer(fakeApi)
   const armed = new Map<FaultName, { readonly fault: Fault | undefined; readonly afterRequest: number }>()
 
   const disarm = (name: FaultName): void => {
     const fault = armed.get(name)?.fault
-    if (fault) receiver.faults.remove(fault)
+    if (fault) fakeApi.faults.remove(fault)
     armed.delete(name)
   }
   /** Switches off the one-time faults that have fired. */
   const disarmFired = (): void => {
     for (const [name, { fault, afterRequest }] of armed) {
-      const hasHit = receiver.ledger.requests
+      const hasHit = fakeApi.ledger.requests
         .slice(afterRequest)
         .some(({ faults }) => fault && faults.includes(fault.name))
       if (fault?.target.times !== undefined && hasHit) disarm(name)
     }
   }
   return {
-    receiver,
+    fakeApi,
     url: server.url,
     get isReachable() {
       return !armed.has('unreachable')
     },
     getState() {
       disarmFired()
-      const { requests, effects } = receiver.ledger
+      const { requests, effects } = fakeApi.ledger
       return {
         faults: [...armed.keys()],
         requests: requests.map(summarizeRequest),
@@ -72,8 +72,8 @@ export async function startFakeApi(): Promise<FakeApi> {
       disarm(name)
       if (!on) return
       const fault = name === 'unreachable' ? undefined : FAULTS[name]()
-      if (fault) receiver.faults.add(fault)
-      armed.set(name, { fault, afterRequest: receiver.ledger.requests.length })
+      if (fault) fakeApi.faults.add(fault)
+      armed.set(name, { fault, afterRequest: fakeApi.ledger.requests.length })
     },
     close: () => server.close(),
   }

@@ -2,7 +2,7 @@
 import type { EntryState } from 'billonce/admin'
 import { loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect } from 'vitest'
-import { coffee, pass, settled, setUp, viewsOf } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 export const HOUR_MS = 3_600_000
@@ -19,28 +19,25 @@ export const notApplied = { ...decision, found: 'not-applied' } as const
 /** Sets up a charge in each state. Any request that may have taken effect was sent two hours ago. */
 const inState: Readonly<Record<EntryState, () => Promise<World>>> = {
   async pending() {
-    return await charged(
-      { receiver: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '36000' } })] } },
-      0,
-    )
+    return await charged({ fakeApi: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '36000' } })] } }, 0)
   },
   async sending() {
-    return await charged({ client: oneAttempt, receiver: { faults: [loseResponse({ attempt: 1 })] } })
+    return await charged({ client: oneAttempt, fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   },
   async accepted() {
-    return await charged({ receiver: { paymentMethods: { pm_card: { status: 'processing' } } } })
+    return await charged({ fakeApi: { paymentMethods: { pm_card: { status: 'processing' } } } })
   },
   async unknown() {
-    return await charged({ receiver: { faults: [savedFailure(500, { afterEffect: true })] } })
+    return await charged({ fakeApi: { faults: [savedFailure(500, { afterEffect: true })] } })
   },
   async succeeded() {
     return await charged({})
   },
   async rejected() {
-    return await charged({ receiver: { paymentMethods: { pm_card: { declined: 'card_declined' } } } })
+    return await charged({ fakeApi: { paymentMethods: { pm_card: { declined: 'card_declined' } } } })
   },
   async canceled() {
-    const world = await charged({ receiver: { faults: [status(429, { attempt: 1 })] } })
+    const world = await charged({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
     await settled(world.billing.cancel(ref))
     return world
   },
@@ -49,13 +46,13 @@ const inState: Readonly<Record<EntryState, () => Promise<World>>> = {
 export async function charged(options: Parameters<typeof setUp>[0], waitMs = 2 * HOUR_MS): Promise<World> {
   const world = setUp(options)
   await settled(world.billing.charge(coffee, order))
-  if (waitMs > 0) await pass(waitMs)
+  if (waitMs > 0) await advanceTime(waitMs)
   return world
 }
 
 export async function inStateOf(state: EntryState): Promise<World> {
   const world = await inState[state]()
-  expect(await viewsOf(world.billing)).toMatchObject([{ state }])
+  expect(await listAllEntries(world.billing)).toMatchObject([{ state }])
   return world
 }
 

@@ -9,7 +9,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { interceptJournal, MAX_LEASE_MS } from '../core/delivery/fault-injection.ts'
-import { BASE_URL, pass, settled } from '../support/world.ts'
+import { BASE_URL, advanceTime, settled } from '../support/world.ts'
 
 /** Strings that must never appear in an event, span or metric. */
 export const SECRETS = [
@@ -43,7 +43,7 @@ const charge = {
 } as const
 
 export interface EventScenario {
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   /** The idempotency key of each case. */
   readonly keys: Readonly<Record<'lost' | 'overloaded' | 'declined' | 'restarted' | 'unrecorded' | 'evidence', string>>
 }
@@ -52,7 +52,7 @@ export interface EventScenario {
 export async function runEventScenario(
   observe: (billing: BillingClient, process: string) => void,
 ): Promise<EventScenario> {
-  const receiver = createFakeApi({
+  const fakeApi = createFakeApi({
     faults: [
       loseResponse({ request: 1 }),
       status(503, {
@@ -73,7 +73,7 @@ export async function runEventScenario(
     baseUrl: BASE_URL,
     scope: 'scope-secret/test',
     journal: of,
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
     credentials: { authorization: 'Bearer token-secret' },
     retry: { maxAttempts: 2 },
   })
@@ -99,7 +99,7 @@ export async function runEventScenario(
   const restarted = await settled(first.charge(withReceipt(1), name('restarted')))
   await settled(first.charge(withReceipt(1), { ...name('restarted'), revision: 2 }).catch(() => {}))
   await settled(first.close())
-  await pass(MAX_LEASE_MS)
+  await advanceTime(MAX_LEASE_MS)
   const second = process('second')
   await settled(second.resume())
 
@@ -108,12 +108,12 @@ export async function runEventScenario(
   isFailing = true
   const unrecorded = await settled(third.charge(charge, name('unrecorded')))
   isFailing = false
-  await pass(MAX_LEASE_MS)
+  await advanceTime(MAX_LEASE_MS)
   await settled(second.resume())
 
   // The key expires without a result. One webhook then settles the charge, and another contradicts it.
   const open = await settled(second.charge(withReceipt(2), name('evidence')))
-  await pass(48 * 3_600_000)
+  await advanceTime(48 * 3_600_000)
   await settled(second.resume())
   const receipt = { id: 'ch_receipt-secret', amount: 4711, currency: 'eur' }
   await settled(recordEvidence(second, { key: open.key }, { source: 'webhook', found: 'applied', receipt }))
@@ -127,7 +127,7 @@ export async function runEventScenario(
     ),
   )
   return {
-    receiver,
+    fakeApi,
     keys: {
       lost: lost.key,
       overloaded: overloaded.key,

@@ -4,7 +4,7 @@ import { retryRejected } from 'billonce/admin'
 import { loseResponse } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 import { runEventScenario } from './event-scenario.ts'
 
 virtualTime()
@@ -18,10 +18,10 @@ const ofType = <T extends BillingEvent['type']>(events: readonly BillingEvent[],
 
 describe('ageMs and headroomMs (time until the key expires)', () => {
   test("reports the entry's age and the time until its key expires", async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] }, client: { retry: { maxAttempts: 1 } } })
+    const { billing, events } = setUp({ fakeApi: { faults: [loseResponse()] }, client: { retry: { maxAttempts: 1 } } })
     await settled(billing.charge(coffee, order))
-    const [{ windowEndsAtMs, namedAtMs } = { windowEndsAtMs: 0, namedAtMs: 0 }] = await viewsOf(billing)
-    await pass(3_600_000)
+    const [{ windowEndsAtMs, namedAtMs } = { windowEndsAtMs: 0, namedAtMs: 0 }] = await listAllEntries(billing)
+    await advanceTime(3_600_000)
     await settled(billing.resume())
     for (const event of events) {
       if (event.type === 'left-alone' || event.type === 'storage-fault') continue
@@ -32,15 +32,15 @@ describe('ageMs and headroomMs (time until the key expires)', () => {
   })
 
   test('clamps headroomMs to 0 after the key has expired', async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] } })
+    const { billing, events } = setUp({ fakeApi: { faults: [loseResponse()] } })
     await settled(billing.charge(coffee, order))
-    await pass(100 * 3_600_000)
+    await advanceTime(100 * 3_600_000)
     await settled(billing.resume())
     expect(ofType(events, 'state').at(-1)).toMatchObject({ to: 'unknown', reason: 'window-over', headroomMs: 0 })
   })
 
   test('clamps ageMs to 0 when the clock goes backwards', async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] } })
+    const { billing, events } = setUp({ fakeApi: { faults: [loseResponse()] } })
     await settled(billing.charge(coffee, order))
     vi.setSystemTime(Date.now() - 3 * 86_400_000)
     await settled(billing.resume())
@@ -70,7 +70,7 @@ describe('calls that send no request', () => {
   })
 
   test('emits revision-refused with the reason', async () => {
-    const { billing, events } = setUp({ receiver: { faults: [loseResponse()] } })
+    const { billing, events } = setUp({ fakeApi: { faults: [loseResponse()] } })
     const { key } = await settled(billing.charge(coffee, order))
     await settled(billing.charge(coffee, { ...order, revision: 2 }).catch(() => {}))
     await settled(retryRejected(billing, { key }).catch(() => {}))
@@ -78,12 +78,12 @@ describe('calls that send no request', () => {
   })
 
   test('emits "answered" when a repeated call returns the stored result', async () => {
-    const { billing, events, receiver } = setUp()
+    const { billing, events, fakeApi } = setUp()
     await settled(billing.charge(coffee, order))
     expect(ofType(events, 'answered')).toEqual([])
     await settled(billing.charge(coffee, order))
     expect(ofType(events, 'answered')).toMatchObject([{ state: 'succeeded', revision: 1 }])
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 })
 
@@ -137,12 +137,12 @@ describe('start and end events', () => {
   })
 
   test('ends an attempt as unrecorded if its response cannot be stored', async () => {
-    const world = setUp({ receiver: { faults: [loseResponse({ request: 2 })] } })
+    const world = setUp({ fakeApi: { faults: [loseResponse({ request: 2 })] } })
     let isFailing = false
     const journal = interceptJournal(world.journal, ({ method }, run) =>
       isFailing && method === 'replace' ? Promise.reject(new Error('full')) : run(),
     )
-    const billing = world.another({ journal })
+    const billing = world.anotherClient({ journal })
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
     isFailing = true
@@ -170,13 +170,13 @@ describe('start and end events', () => {
       if (method === 'insert') await new Promise((resolve) => setTimeout(resolve, 45_000))
       return result
     })
-    const billing = world.another({ journal, retry: { attemptTimeoutMs: 1000 } })
+    const billing = world.anotherClient({ journal, retry: { attemptTimeoutMs: 1000 } })
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
     await settled(billing.charge(coffee, { ...order, deadlineMs: 600_000 }))
     expect(ofType(events, 'attempt-ended')[0]).toMatchObject({ attempt: 1, result: 'not-sent' })
     expect(ofType(events, 'delivery-ended')).toHaveLength(1)
-    expect(world.receiver.ledger.requests).toHaveLength(0)
+    expect(world.fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('does not emit delivery-ended if no attempt was made', async () => {

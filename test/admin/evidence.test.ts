@@ -14,7 +14,7 @@ import { createFakeApi, loseResponse, savedFailure, status, wrongReceipt } from 
 import { describe, expect, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { removeTree } from '../support/files.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 import {
   charged,
@@ -133,8 +133,8 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
 
   test.each(cases)('recording "%s" for a %s entry results in %s', async (_said, state, result, evidence) => {
     const world = await inStateOf(state)
-    const { billing, receiver, another } = world
-    const { length } = receiver.ledger.requests
+    const { billing, fakeApi, anotherClient } = world
+    const { length } = fakeApi.ledger.requests
     if (result.startsWith('refused')) {
       const before = await stored(world)
       expect(`refused: ${(await refusalOf(recordEvidence(billing, ref, evidence))).reason}`).toBe(result)
@@ -146,11 +146,11 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
     expect(word).toBe(result)
     expect(outcome).toMatchObject({ source: 'journal', operationId: 'order-1', revision: 1 })
     // Another process sees the same outcome, by operation ID or by key, and so does the next call.
-    expect(await another().find(ref)).toEqual(outcome)
-    expect(await another().find({ key: outcome.key })).toEqual(outcome)
+    expect(await anotherClient().find(ref)).toEqual(outcome)
+    expect(await anotherClient().find({ key: outcome.key })).toEqual(outcome)
     if (result !== 'deferred' && result !== 'unknown') {
-      expect((await settled(another().charge(coffee, order))).status).toBe(outcome.status)
-      expect(receiver.ledger.requests).toHaveLength(length)
+      expect((await settled(anotherClient().charge(coffee, order))).status).toBe(outcome.status)
+      expect(fakeApi.ledger.requests).toHaveLength(length)
     }
   })
 
@@ -191,11 +191,11 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
   })
 
   test('allows the next revision after "not-applied", and charges once', async () => {
-    const { billing, receiver } = await charged({ receiver: { faults: [savedFailure(500, { times: 1 })] } })
+    const { billing, fakeApi } = await charged({ fakeApi: { faults: [savedFailure(500, { times: 1 })] } })
     await expect(settled(billing.charge(coffee, second))).rejects.toMatchObject({ reason: 'earlier-revision-open' })
     await settled(recordEvidence(billing, ref, notApplied))
     expect(await settled(billing.charge(coffee, second))).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
@@ -232,7 +232,7 @@ describe('a receipt that does not match the request', () => {
 
   test('lets a manual decision settle an entry with a mismatched receipt either way', async () => {
     for (const said of [{ ...applied, receipt: { id: 'ch_000001' } }, notApplied]) {
-      const { billing } = await charged({ receiver: { faults: [wrongReceipt({ fields: { amount: 1 } })] } })
+      const { billing } = await charged({ fakeApi: { faults: [wrongReceipt({ fields: { amount: 1 } })] } })
       expect(await billing.find(ref)).toMatchObject({ reason: 'receipt-differs' })
       const outcome = await settled(recordEvidence(billing, ref, said))
       expect(outcome.status).toBe(said.found === 'applied' ? 'succeeded' : 'rejected')
@@ -240,7 +240,7 @@ describe('a receipt that does not match the request', () => {
   })
 
   test('records a contradiction if a webhook has a different receipt ID', async () => {
-    const { billing } = await charged({ receiver: { faults: [wrongReceipt({ fields: { amount: 1 } })] } })
+    const { billing } = await charged({ fakeApi: { faults: [wrongReceipt({ fields: { amount: 1 } })] } })
     const other = { ...webhook, receipt: { ...receipt, id: 'ch_7' } }
     expect(await settled(recordEvidence(billing, ref, other))).toMatchObject({
       reason: 'contradicted',
@@ -258,36 +258,36 @@ describe('recording "not-applied" while a request may still reach the server', (
   ] as const
 
   test.each(forms)('rejects %s while a request is in flight', async (_form, evidence) => {
-    const { billing, another, receiver } = setUp({ receiver: { latencyMs: 10_000 } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 10_000 } })
     const call = billing.charge(coffee, order)
-    await pass(1000)
-    const error = await refusalOf(recordEvidence(another(), ref, evidence))
+    await advanceTime(1000)
+    const error = await refusalOf(recordEvidence(anotherClient(), ref, evidence))
     expect(error).toMatchObject({ reason: 'being-sent', retryAfterMs: expect.any(Number), entry: { state: 'sending' } })
     expect(await settled(call)).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each(forms)('rejects %s soon after the last attempt, and says how long to wait', async (_form, evidence) => {
-    const { billing } = await charged({ client: oneAttempt, receiver: { faults: [loseResponse()] } }, 0)
+    const { billing } = await charged({ client: oneAttempt, fakeApi: { faults: [loseResponse()] } }, 0)
     const error = await refusalOf(recordEvidence(billing, ref, evidence))
     expect(error.reason).toBe('too-soon')
     expect(error.retryAfterMs).toBeGreaterThan(100_000)
     expect(error.retryAfterMs).toBeLessThanOrEqual(120_000)
-    await pass((error.retryAfterMs ?? 0) - 1)
+    await advanceTime((error.retryAfterMs ?? 0) - 1)
     expect((await refusalOf(recordEvidence(billing, ref, evidence))).reason).toBe('too-soon')
-    await pass(1)
+    await advanceTime(1)
     expect(await settled(recordEvidence(billing, ref, evidence))).toMatchObject({ status: 'rejected' })
   })
 
   test.each(forms)('treats %s with a future timestamp as made now', async (_form, evidence) => {
-    const { billing, receiver } = await charged({ client: oneAttempt, receiver: { faults: [loseResponse()] } }, 0)
-    await pass(100_000)
+    const { billing, fakeApi } = await charged({ client: oneAttempt, fakeApi: { faults: [loseResponse()] } }, 0)
+    await advanceTime(100_000)
     for (const aheadMs of [30_000, HOUR_MS]) {
       const dated = { ...evidence, atMs: Date.now() + aheadMs }
       expect((await refusalOf(recordEvidence(billing, ref, dated))).reason).toBe('too-soon')
     }
     await expect(settled(billing.charge(coffee, second))).rejects.toMatchObject({ reason: 'earlier-revision-open' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('waits for longestRequestMs or the attempt timeout, whichever is longer', async () => {
@@ -295,17 +295,17 @@ describe('recording "not-applied" while a request may still reach the server', (
       [standard({ longestRequestMs: 600_000 }), { maxAttempts: 1 }, 600_000],
       [standard({ longestRequestMs: 1000 }), { maxAttempts: 1, attemptTimeoutMs: 45_000 }, 45_000],
     ] as const) {
-      const { billing } = await charged({ client: { dialect, retry }, receiver: { faults: [loseResponse()] } }, 0)
+      const { billing } = await charged({ client: { dialect, retry }, fakeApi: { faults: [loseResponse()] } }, 0)
       expect((await refusalOf(recordEvidence(billing, ref, notApplied))).retryAfterMs).toBeLessThanOrEqual(longestMs)
-      await pass(longestMs - 1000)
+      await advanceTime(longestMs - 1000)
       await refusalOf(recordEvidence(billing, ref, notApplied))
-      await pass(1000)
+      await advanceTime(1000)
       expect(await settled(recordEvidence(billing, ref, notApplied))).toMatchObject({ status: 'rejected' })
     }
   })
 
   test('also waits after a cached 500, because another attempt may be running', async () => {
-    const { billing } = await charged({ receiver: { faults: [savedFailure(500)] } }, 0)
+    const { billing } = await charged({ fakeApi: { faults: [savedFailure(500)] } }, 0)
     expect((await refusalOf(recordEvidence(billing, ref, notApplied))).reason).toBe('too-soon')
   })
 
@@ -317,18 +317,18 @@ describe('recording "not-applied" while a request may still reach the server', (
   })
 
   test('stops retrying once "not-applied" is recorded', async () => {
-    const { billing, another, receiver } = await inStateOf('sending')
-    const { length } = receiver.ledger.requests
+    const { billing, anotherClient, fakeApi } = await inStateOf('sending')
+    const { length } = fakeApi.ledger.requests
     await settled(recordEvidence(billing, ref, notApplied))
-    expect(await settled(another().resume())).toMatchObject({ total: 0 })
-    expect(await settled(another().charge(coffee, order))).toMatchObject({ status: 'rejected' })
-    expect(receiver.ledger.requests).toHaveLength(length)
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 0 })
+    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'rejected' })
+    expect(fakeApi.ledger.requests).toHaveLength(length)
   })
 })
 
 describe('a lookup that finds nothing', () => {
   const dialect = standard({ lookUp: { path: ({ key }) => `v1/operations/${key}`, misses: 3, delayMs: HOUR_MS } })
-  const made = { client: { ...oneAttempt, dialect }, receiver: { faults: [loseResponse()] } }
+  const made = { client: { ...oneAttempt, dialect }, fakeApi: { faults: [loseResponse()] } }
 
   test('marks the entry rejected on the third empty lookup after the waiting period', async () => {
     const world = await charged(made, 2 * HOUR_MS)
@@ -343,18 +343,18 @@ describe('a lookup that finds nothing', () => {
     const { billing } = await charged(made, 0)
     for (let miss = 1; miss <= 5; miss += 1) {
       expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'unknown' })
-      await pass(600_000)
+      await advanceTime(600_000)
     }
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'rejected' })
   })
 
   test('restarts the waiting period after a new attempt', async () => {
-    const { billing, another } = await charged(made, HOUR_MS)
+    const { billing, anotherClient } = await charged(made, HOUR_MS)
     for (let miss = 1; miss <= 2; miss += 1) await settled(recordEvidence(billing, ref, nothing))
-    await settled(another().charge(coffee, order))
+    await settled(anotherClient().charge(coffee, order))
     expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'unknown' })
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await settled(recordEvidence(billing, ref, nothing))).toMatchObject({ status: 'rejected' })
   })
 
@@ -362,7 +362,7 @@ describe('a lookup that finds nothing', () => {
     const { billing } = await inStateOf('unknown')
     for (let miss = 1; miss <= 30; miss += 1) {
       await settled(recordEvidence(billing, ref, nothing))
-      await pass(DAY_MS)
+      await advanceTime(DAY_MS)
     }
     expect(await billing.find(ref)).toMatchObject({ status: 'unknown' })
   })
@@ -371,8 +371,8 @@ describe('a lookup that finds nothing', () => {
   test.each<[string, Parameters<typeof createFakeApi>[0]]>([
     ['differs', { faults: [wrongReceipt({ fields: { amount: 1 } })] }],
     ['is not final', { paymentMethods: { pm_card: { status: 'requires_action', nextAction: {} } } }],
-  ])('does not override a stored receipt that %s', async (_how, receiver) => {
-    const { billing } = await charged({ client: { dialect }, receiver: receiver ?? {} })
+  ])('does not override a stored receipt that %s', async (_how, fakeApi) => {
+    const { billing } = await charged({ client: { dialect }, fakeApi: fakeApi ?? {} })
     const before = (await billing.find(ref))?.status
     for (let miss = 1; miss <= 5; miss += 1) await settled(recordEvidence(billing, ref, nothing))
     expect((await billing.find(ref))?.status).toBe(before)
@@ -416,11 +416,11 @@ describe('receipts with numbers above 2^53', () => {
     ['with BigInts', { id: BigInt(exact), amount: coffee.amount }, exact],
   ])('keeps the exact ID of a receipt passed %s', async (_, given, id) => {
     for (const by of ['webhook', 'look-up']) {
-      const { billing, receiver } = await inStateOf('unknown')
+      const { billing, fakeApi } = await inStateOf('unknown')
       if (by === 'webhook') await settled(recordEvidence(billing, ref, { ...webhook, receipt: given }))
       else await settled(reconcile(billing, () => ({ found: 'applied', receipt: given })))
       expect(await billing.find(ref)).toMatchObject({ status: 'succeeded', receipt: { id } })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     }
   })
 
@@ -457,7 +457,7 @@ describe('recordEvidence() for a custom write', () => {
   const params = { amount: 450, currency: 'eur' }
 
   async function lost(): Promise<World> {
-    const world = setUp({ client: { writes: [refund], ...oneAttempt }, receiver: { faults: [loseResponse()] } })
+    const world = setUp({ client: { writes: [refund], ...oneAttempt }, fakeApi: { faults: [loseResponse()] } })
     await settled(world.billing.write(refund, params, order))
     return world
   }
@@ -471,8 +471,8 @@ describe('recordEvidence() for a custom write', () => {
   })
 
   test("works on a client that lacks the write's definition", async () => {
-    const { another } = await lost()
-    const plain = another({ writes: [] })
+    const { anotherClient } = await lost()
+    const plain = anotherClient({ writes: [] })
     const wrong = { ...webhook, receipt: { id: 'rf_1', amount: 1 } }
     expect((await refusalOf(recordEvidence(plain, refundRef, wrong))).reason).toBe('receipt-differs')
     const right = { ...webhook, receipt: { id: 'rf_1', amount: 450 } }
@@ -488,11 +488,11 @@ describe('recordEvidence() for a custom write', () => {
 })
 
 test('recordEvidence() throws NotFoundError for a wrong operation ID, key, revision or scope', async () => {
-  const { billing, another } = await inStateOf('unknown')
+  const { billing, anotherClient } = await inStateOf('unknown')
   for (const wrong of [{ kind: 'charge', operationId: 'other' }, { key: 'other' }, { ...ref, revision: 2 }]) {
     await expect(settled(recordEvidence(billing, wrong, webhook))).rejects.toBeInstanceOf(NotFoundError)
   }
-  const stranger = another({ scope: 'org_7/test' })
+  const stranger = anotherClient({ scope: 'org_7/test' })
   await expect(settled(recordEvidence(stranger, ref, webhook))).rejects.toBeInstanceOf(NotFoundError)
 })
 
@@ -512,15 +512,15 @@ describe('a response that arrives after recordEvidence()', () => {
   /** Holds back a call's response until the evidence has been recorded. */
   async function lateAfter(
     evidence: EvidenceInput,
-    receiver: Parameters<typeof createFakeApi>[0] = {},
+    fakeApi: Parameters<typeof createFakeApi>[0] = {},
   ): Promise<{ world: World; outcome: Outcome; events: BillingEvent[] }> {
-    const world = setUp({ receiver })
+    const world = setUp({ fakeApi })
     let release = (): void => {}
     const held = new Promise<void>((resolve) => (release = resolve))
-    const slow = world.another({
+    const slow = world.anotherClient({
       retry: { attemptTimeoutMs: HOUR_MS, deadlineMs: 2 * HOUR_MS },
       fetch: async (input, init) => {
-        const response = await world.receiver.fetch(input, init)
+        const response = await world.fakeApi.fetch(input, init)
         await held
         return response
       },
@@ -528,13 +528,13 @@ describe('a response that arrives after recordEvidence()', () => {
     const events: BillingEvent[] = []
     slow.subscribe((event) => events.push(event))
     const call = slow.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     // Make the sending process look dead, as if its lease had expired.
     const journal = interceptJournal(world.journal, async (step, run) =>
       step.method === 'isGone' ? true : await run(),
     )
     if (evidence.found === 'not-applied') vi.setSystemTime(Date.now() + HOUR_MS)
-    await settled(recordEvidence(world.another({ journal }), ref, evidence))
+    await settled(recordEvidence(world.anotherClient({ journal }), ref, evidence))
     release()
     return { world, outcome: await settled(call), events }
   }
@@ -587,15 +587,15 @@ describe('contradictions', () => {
   }
 
   test('reports unknown and blocks new revisions when a webhook contradicts a decline', async () => {
-    const { billing, another, receiver, events } = await contradicted()
+    const { billing, anotherClient, fakeApi, events } = await contradicted()
     expect(events).toContainEqual(expect.objectContaining({ type: 'contradiction', attempt: null }))
-    const { length } = receiver.ledger.requests
-    for (const client of [billing, another()] satisfies BillingClient[]) {
+    const { length } = fakeApi.ledger.requests
+    for (const client of [billing, anotherClient()] satisfies BillingClient[]) {
       const answers = [
         await client.find(ref),
         await settled(client.charge(coffee, order)),
         await settled(client.charge({ ...coffee, paymentMethod: 'pm_2' }, second)),
-        (await viewsOf(client))[0]?.outcome,
+        (await listAllEntries(client))[0]?.outcome,
       ]
       for (const answer of answers) {
         expect(answer).toMatchObject({
@@ -608,20 +608,20 @@ describe('contradictions', () => {
       }
       await expect(settled(retryRejected(client, ref))).rejects.toMatchObject({ code: 'ERR_REVISION_REFUSED' })
     }
-    expect(receiver.ledger.requests).toHaveLength(length)
-    expect(await viewsOf(billing)).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(length)
+    expect(await listAllEntries(billing)).toHaveLength(1)
   })
 
   test.each([
     ['applied', applied, 'succeeded'],
     ['not applied', notApplied, 'rejected'],
   ] as const)('resolves a contradiction with a manual decision: %s', async (_word, said, expected) => {
-    const { billing, another, receiver } = await contradicted()
+    const { billing, anotherClient, fakeApi } = await contradicted()
     expect(await settled(recordEvidence(billing, ref, said))).toMatchObject({ status: expected })
-    expect(await another().find(ref)).toMatchObject({ status: expected })
-    const next = await settled(another().charge({ ...coffee, paymentMethod: 'pm_2' }, second))
+    expect(await anotherClient().find(ref)).toMatchObject({ status: expected })
+    const next = await settled(anotherClient().charge({ ...coffee, paymentMethod: 'pm_2' }, second))
     expect(next).toMatchObject({ status: 'succeeded', revision: expected === 'succeeded' ? 1 : 2 })
-    expect(receiver.ledger.effects).toHaveLength(expected === 'succeeded' ? 0 : 1)
+    expect(fakeApi.ledger.effects).toHaveLength(expected === 'succeeded' ? 0 : 1)
   })
 
   test('does not resolve a contradiction with lookups or webhooks', async () => {
@@ -700,14 +700,14 @@ describe('recordEvidence() for a charge that is still processing', () => {
 test('keeps evidence and contradictions across restarts', async () => {
   vi.useRealTimers()
   const folder = mkdtempSync(join(tmpdir(), 'billonce-evidence-'))
-  const receiver = createFakeApi({ faults: [savedFailure(500, { afterEffect: true })] })
+  const fakeApi = createFakeApi({ faults: [savedFailure(500, { afterEffect: true })] })
   const inProcess = async <T>(work: (billing: BillingClient) => Promise<T>): Promise<T> => {
     const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
     const billing = createBillingClient({
       baseUrl: BASE_URL,
       scope: SCOPE,
       journal,
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
       retry: { baseDelayMs: 1 },
     })
     try {
@@ -731,7 +731,7 @@ test('keeps evidence and contradictions across restarts', async () => {
       status: 'succeeded',
       receipt: { id: 'ch_000001' },
     })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   } finally {
     removeTree(folder)
   }
@@ -739,9 +739,9 @@ test('keeps evidence and contradictions across restarts', async () => {
 
 describe('concurrent recordEvidence() calls', () => {
   test('returns the same outcome to clients that record the same result', async () => {
-    const { billing, another, journal } = await inStateOf('unknown')
+    const { billing, anotherClient, journal } = await inStateOf('unknown')
     const outcomes = await settled(
-      Promise.all([billing, another(), another()].map((client) => recordEvidence(client, ref, webhook))),
+      Promise.all([billing, anotherClient(), anotherClient()].map((client) => recordEvidence(client, ref, webhook))),
     )
     expect(outcomes.map((outcome) => outcome.status)).toEqual(['succeeded', 'succeeded', 'succeeded'])
     expect((await journal.list({}, 10)).entries).toMatchObject([{ state: 'succeeded', contradiction: null }])
@@ -750,7 +750,10 @@ describe('concurrent recordEvidence() calls', () => {
   test('stores two opposite results as a contradiction', async () => {
     const world = await inStateOf('unknown')
     await settled(
-      Promise.all([recordEvidence(world.billing, ref, webhook), recordEvidence(world.another(), ref, notApplied)]),
+      Promise.all([
+        recordEvidence(world.billing, ref, webhook),
+        recordEvidence(world.anotherClient(), ref, notApplied),
+      ]),
     )
     expect(await world.billing.find(ref)).toMatchObject({
       reason: 'contradicted',
@@ -762,13 +765,13 @@ describe('concurrent recordEvidence() calls', () => {
 
   test('never accepts "not-applied" while a concurrent attempt is sent', async () => {
     for (let round = 0; round < 5; round += 1) {
-      const { billing, another, receiver } = await inStateOf('sending')
+      const { billing, anotherClient, fakeApi } = await inStateOf('sending')
       const results = await settled(
-        Promise.allSettled([recordEvidence(billing, ref, notApplied), another().charge(coffee, order)]),
+        Promise.allSettled([recordEvidence(billing, ref, notApplied), anotherClient().charge(coffee, order)]),
       )
       const after = await billing.find(ref)
       expect(['rejected', 'succeeded']).toContain(after?.status)
-      if (after?.status === 'rejected') expect(receiver.ledger.requests).toHaveLength(1)
+      if (after?.status === 'rejected') expect(fakeApi.ledger.requests).toHaveLength(1)
       else expect(results[0]).toMatchObject({ status: 'rejected', reason: { code: 'ERR_EVIDENCE_REFUSED' } })
     }
   })
@@ -780,7 +783,7 @@ describe('concurrent recordEvidence() calls', () => {
       if (isBroken && method === 'replace') throw new Error('no space')
       return await run()
     })
-    const client = world.another({ journal })
+    const client = world.anotherClient({ journal })
     await expect(settled(recordEvidence(client, ref, webhook))).rejects.toMatchObject({
       code: 'ERR_JOURNAL_UNAVAILABLE',
       sentByThisCall: false,
@@ -794,13 +797,13 @@ describe('concurrent recordEvidence() calls', () => {
 test('rejects a delayed "not-applied" webhook that predates the last attempt', async () => {
   const { billing } = setUp({
     client: oneAttempt,
-    receiver: { faults: [loseResponse({ attempt: 1 }), loseResponse({ attempt: 2 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 }), loseResponse({ attempt: 2 })] },
   })
   await settled(billing.charge(coffee, order))
   const saidAtMs = Date.now()
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   await settled(billing.charge(coffee, order))
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   const failed = { source: 'webhook', found: 'not-applied', atMs: saidAtMs } as const
   await expect(settled(recordEvidence(billing, ref, failed))).rejects.toMatchObject({ reason: 'too-soon' })
   await expect(settled(recordEvidence(billing, ref, { ...failed, atMs: Number.NaN }))).rejects.toMatchObject({

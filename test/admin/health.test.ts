@@ -11,7 +11,7 @@ const nobodyToAsk = { persistence: 'unsupported', usedBytes: undefined, quotaByt
 const nothing = { pending: 0, sending: 0, accepted: 0, unknown: 0 }
 
 test('counts open entries by state, with the oldest time and the total of other scopes', async () => {
-  const { billing, another, receiver } = setUp({ client: { retry: { maxAttempts: 1 } } })
+  const { billing, anotherClient, fakeApi } = setUp({ client: { retry: { maxAttempts: 1 } } })
   expect(await journalHealth(billing)).toEqual({
     durable: false,
     ...nobodyToAsk,
@@ -22,12 +22,12 @@ test('counts open entries by state, with the oldest time and the total of other 
   })
   await settled(billing.charge(coffee, { operationId: 'done' }))
   const sinceMs = Date.now()
-  receiver.faults.add(loseResponse({ times: 1 }))
+  fakeApi.faults.add(loseResponse({ times: 1 }))
   await settled(billing.charge(coffee, { operationId: 'unclear' }))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'at the bank' }))
-  receiver.faults.add(status(429, { times: 2 }))
+  fakeApi.faults.add(status(429, { times: 2 }))
   await settled(billing.charge(coffee, { operationId: 'waits' }))
-  const other = another({ scope: 'other/test' })
+  const other = anotherClient({ scope: 'other/test' })
   await settled(other.charge(coffee, { operationId: 'theirs' }))
   expect(await journalHealth(billing)).toMatchObject({
     status: 'readable',
@@ -36,7 +36,7 @@ test('counts open entries by state, with the oldest time and the total of other 
     openElsewhere: 1,
   })
   expect(await journalHealth(other)).toMatchObject({ open: { ...nothing, pending: 1 }, openElsewhere: 3 })
-  expect(receiver.ledger.effects).toHaveLength(3)
+  expect(fakeApi.ledger.effects).toHaveLength(3)
 })
 
 test('reports an unreadable journal and emits storage-fault instead of throwing', async () => {

@@ -4,7 +4,7 @@ import type { BillingClientOptions } from 'billonce'
 import { findAlerts, recordEvidence } from 'billonce/admin'
 import type { EvidenceInput } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -37,7 +37,7 @@ describe('payment 1 fails behind a 500, and the retry starts payment 2', () => {
     const shop = setUpShop([{ status: 500 }, { json: { id: 2, status } }])
     const failure = { source: 'webhook', found: 'not-applied', atMs: Date.now() + 50, failedReceiptId: 1 } as const
     const { key } = await settled(shop.billing.charge(coffee, order))
-    await pass(5000)
+    await advanceTime(5000)
     return { ...shop, failure, key }
   }
 
@@ -57,7 +57,7 @@ describe('payment 1 fails behind a 500, and the retry starts payment 2', () => {
     expect(await record({ ...failure, failedReceiptId })).toMatchObject({ status: 'rejected' })
 
     // With an ID in the record, a duplicate of a webhook that 0.14.0 has stored would count as new.
-    expect(await viewsOf(billing)).toMatchObject([{ evidence: [{ receiptId: null }] }])
+    expect(await listAllEntries(billing)).toMatchObject([{ evidence: [{ receiptId: null }] }])
   })
 
   test('the old failure leaves a success as it is, and is not stored', async () => {
@@ -65,7 +65,7 @@ describe('payment 1 fails behind a 500, and the retry starts payment 2', () => {
 
     expect(await record(failure)).toMatchObject({ status: 'succeeded' })
 
-    expect(await viewsOf(billing)).toMatchObject([{ evidence: [] }])
+    expect(await listAllEntries(billing)).toMatchObject([{ evidence: [] }])
     expect(handled).toEqual(['succeeded'])
   })
 
@@ -93,7 +93,7 @@ describe('a success webhook overtakes the response', () => {
   async function race(response: Canned, dialect = standard()) {
     const shop = setUpShop([{ ...response, delayMs: 2000 }], { dialect })
     const charging = shop.billing.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     await shop.record({ source: 'webhook', found: 'applied', receipt: { id: 'pay_1' } })
     return { ...shop, outcome: await settled(charging) }
   }
@@ -130,9 +130,9 @@ describe('a second process overtakes a slow response', () => {
   test('the next card ships although a stale `accepted` arrives while its response is lost', async () => {
     const json = { id: 'pay_1', status: 'requires_action' }
     const responses = [{ json, delayMs: 25_000 }, { json }, { status: 504, delayMs: 25_000 }, { json: { id: 'pay_2' } }]
-    const { another, billing, handled, journal, record } = setUpShop(responses)
-    void another().charge(coffee, order)
-    await pass(1000)
+    const { anotherClient, billing, handled, journal, record } = setUpShop(responses)
+    void anotherClient().charge(coffee, order)
+    await advanceTime(1000)
     await settled(billing.charge(coffee, order))
     await record({ source: 'webhook', found: 'not-applied', failedReceiptId: 'pay_1' })
 
@@ -148,9 +148,9 @@ describe('a second process overtakes a slow response', () => {
   ])('a decline after its success gives $status with keepsRejections: $keepsRejections', async (expected) => {
     const decline = { status: 402, json: { error: { code: 'card_declined' } }, delayMs: 25_000 }
     const dialect = standard({ keepsRejections: expected.keepsRejections })
-    const { another, billing } = setUpShop([decline, { json: { id: 'pay_2' } }], { dialect })
-    const slow = another().charge(coffee, order)
-    await pass(1000)
+    const { anotherClient, billing } = setUpShop([decline, { json: { id: 'pay_2' } }], { dialect })
+    const slow = anotherClient().charge(coffee, order)
+    await advanceTime(1000)
 
     await settled(billing.charge(coffee, order))
 

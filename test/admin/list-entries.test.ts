@@ -4,13 +4,13 @@ import type { EntriesFilter } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { DAY_MS } from '../../src/core/model/time.ts'
-import { coffee, pass, settled, setUp, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
 async function setUpCharge(faults: Parameters<typeof status>[] = []) {
   const { billing } = setUp({
-    receiver: { faults: faults.map((fault) => status(...fault)) },
+    fakeApi: { faults: faults.map((fault) => status(...fault)) },
     client: { credentials: { authorization: 'Bearer secret' } },
   })
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
@@ -35,7 +35,7 @@ test.each([undefined, { includeRequest: false }])('leaves the request out with %
 
 test('a pruned request has no body', async () => {
   const { billing, list } = await setUpCharge()
-  await pass(100 * DAY_MS)
+  await advanceTime(100 * DAY_MS)
   await settled(prune(billing))
   expect((await list({ includeRequest: true }))[0]?.request).toStrictEqual({ method: 'POST', path: 'v1/charges' })
 })

@@ -27,7 +27,7 @@ import { HostedShop } from '../addons/stripe/checkout/hosted-shop.ts'
 import { chairs, entryOf, openShop } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
 import { backUp, createJournal, restore } from '../addons/stripe/simulation/database.ts'
-import { pass, settled, viewsOf, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, listAllEntries, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -52,7 +52,7 @@ async function refund(shop: Shop): Promise<string> {
 async function failRefund(shop: Shop): Promise<void> {
   await postCharge(shop, VISA)
   await refund(shop)
-  await pass(5 * DAY_MS)
+  await advanceTime(5 * DAY_MS)
   shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]!.id, 'failed', 'declined')
   await sendWebhook(shop, 'refund.failed')
 }
@@ -60,7 +60,7 @@ async function failRefund(shop: Shop): Promise<void> {
 /** Resumes for an hour, as `start()` would. */
 async function keepRunning(shop: Shop): Promise<void> {
   for (let run = 0; run < 4; run += 1) {
-    await pass(15 * MINUTE_MS)
+    await advanceTime(15 * MINUTE_MS)
     await settled(shop.payments.resume())
   }
 }
@@ -106,7 +106,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
     'undelivered: payment-try',
     async (shop) => {
       await runDyingJob(shop, saveCard(shop, VISA), 'after confirm')
-      await pass(HOUR_MS)
+      await advanceTime(HOUR_MS)
     },
   ],
   [
@@ -125,7 +125,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
       const card = saveCard(shop, VISA)
       shop.stripe.faults.add(stripeError(503, {}))
       for (let run = 0; run < 4; run += 1) {
-        await pass(15 * MINUTE_MS)
+        await advanceTime(15 * MINUTE_MS)
         expect((await runJob(shop, card)).status).toBe('checking')
       }
     },
@@ -135,9 +135,9 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
     'still-processing: processing',
     async (shop) => {
       await postCharge(shop, DEBIT)
-      await pass(20 * DAY_MS)
+      await advanceTime(20 * DAY_MS)
       expect(await summarize(shop)).toEqual([])
-      await pass(2 * DAY_MS)
+      await advanceTime(2 * DAY_MS)
     },
   ],
   [
@@ -147,7 +147,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
       const backup = await backUp(shop.journal)
       await postCharge(shop, DEBIT)
       const debit = lastIntent(shop)
-      await pass(2 * DAY_MS)
+      await advanceTime(2 * DAY_MS)
       Object.assign(shop, { journal: await restore(backup) })
       shop.payments = shop.newBackend({ journal: shop.journal })
       await postCharge(shop, VISA)
@@ -185,7 +185,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
       await postCharge(shop, VISA)
       shop.stripe.faults.add(savedFailure(500))
       expect(await refund(shop)).toBe('checking')
-      await pass(HOUR_MS)
+      await advanceTime(HOUR_MS)
     },
   ],
   [
@@ -195,7 +195,7 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
       await postCharge(shop, VISA)
       shop.stripe.faults.add(savedFailure(500, { when: ({ method }) => method === 'POST' }))
       await refund(shop)
-      await pass(DAY_MS)
+      await advanceTime(DAY_MS)
       await keepRunning(shop)
     },
   ],
@@ -263,7 +263,7 @@ test.each<readonly [string, (shop: Shop) => Promise<unknown>]>([
 ])('raises no alert for %s', async (_name, act) => {
   const shop = openShop(withoutOnFailed)
   await act(shop)
-  await pass(30 * DAY_MS)
+  await advanceTime(30 * DAY_MS)
   expect(await summarize(shop)).toEqual([])
   await keepRunning(shop)
   expect(await summarize(shop)).toEqual([])
@@ -299,7 +299,7 @@ test('raises no alert for a failure that onFailed has reported', async () => {
 test('onPaid still runs after its alert was acknowledged', async () => {
   const shop = openShop()
   await runJob(shop, saveCard(shop, VISA), shop.newBackend({ onPaid: fail }))
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   await acknowledgeAlert(shop.journal, (await listAlerts(shop))[0]!, note)
   await settled(shop.payments.resume())
   expect(shop.told).toEqual([ID])
@@ -311,7 +311,7 @@ test('acknowledging an alert does not lose a payment attempt that release 0.2.0 
   // Version 0.2.0 stores no tries. It leaves the card in the body of the entry's second version.
   const older = openShop()
   await older.journal.insert({ ...(await entryOf(shop))!, version: 2, attempts: [], claim: null }, [])
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   await acknowledgeAlert(older.journal, (await listAlerts(older))[0]!, note)
   expect(await summarize(older)).toEqual([])
   await settled(shop.newBackend({ journal: older.journal }).resume())
@@ -334,7 +334,7 @@ test('a pruned order still lists its amount, drops its payment details, and is n
   shop.orders.set(ID, { ...chairs, customer: 'cus_1' })
   await postCharge(shop, VISA)
   await prune(openAdminClient(shop), { bodiesAfterMs: 0 })
-  expect(await viewsOf(openAdminClient(shop))).toMatchObject([chairs])
+  expect(await listAllEntries(openAdminClient(shop))).toMatchObject([chairs])
   const entry = (await entryOf(shop))!
   expect(entry).toMatchObject({ receipt: { reply: {} }, request: { body: null } })
   expect(decodeRevision(entry).terms).toBeUndefined()
@@ -354,19 +354,19 @@ test('a second payment that an older version stored without a contradiction rais
 test('raises no alert for an abandoned Checkout page, before or after it expires', async () => {
   const hosted = new HostedShop()
   await hosted.open()
-  await pass(5 * HOUR_MS)
+  await advanceTime(5 * HOUR_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
   await hosted.runCron()
-  await pass(30 * DAY_MS)
+  await advanceTime(30 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
 })
 
 test('alerts for a paid Checkout Session that no process has checked', async () => {
   const hosted = new HostedShop()
   hosted.pay(await hosted.open())
-  await pass(4 * DAY_MS)
+  await advanceTime(4 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toMatchObject([
     { reason: 'undelivered', detail: 'checkout-session' },
   ])
@@ -380,7 +380,7 @@ test('alerts for a paid Checkout Session whose onPaid keeps throwing', async () 
   hosted.pay(await hosted.open())
   const broken = hosted.boot({ onPaid: fail })
   for (let run = 0; run < 4; run += 1) {
-    await pass(15 * MINUTE_MS)
+    await advanceTime(15 * MINUTE_MS)
     await settled(broken.resume())
   }
   expect(await settled(findAlerts(hosted.journal))).toMatchObject([{ reason: 'callback-due', ...chairs }])

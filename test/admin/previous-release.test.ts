@@ -6,7 +6,7 @@ import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'
 import { beforeAll, describe, expect, test } from 'vitest'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -28,22 +28,22 @@ describe.runIf(hasReleases())('beside the previous release', () => {
   /** The previous release gives one write the alert. */
   async function fail(reason: Admin.RetryAllOptions['reason']) {
     const world = setUp()
-    const { journal, receiver } = world
+    const { journal, fakeApi } = world
     const connect = (more = {}): Billonce.BillingClient =>
       previous.createBillingClient({
         baseUrl: BASE_URL,
         scope: SCOPE,
         journal,
-        fetch: receiver.fetch,
+        fetch: fakeApi.fetch,
         credentials,
         ...more,
       })
     const failing = connect(reason === 'rejected' ? {} : loggedOut)
-    if (reason === 'rejected') receiver.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
+    if (reason === 'rejected') fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
     const call = (billing: Billonce.BillingClient, background = false): Promise<unknown> =>
       reason === 'expired' ? billing.charge(coffee, op) : billing.recordUsage(tokens, { ...op, background })
     await settled(call(failing, reason === 'rejected'))
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     await settled(failing.resume())
     await failing.close()
     expect(await findAlerts(journal)).toMatchObject([{ reason }])
@@ -52,14 +52,14 @@ describe.runIf(hasReleases())('beside the previous release', () => {
 
   describe.each(['expired', 'rejected', 'unknown'] as const)('a write with the alert %s', (reason) => {
     test('is delivered by the old worker after an interrupted retry', async () => {
-      const { another, journal, old, receiver } = await fail(reason)
-      expect(await settled(retryAll(another(loggedOut), { reason, ...decision }))).toMatchObject({ waiting: 1 })
+      const { anotherClient, journal, old, fakeApi } = await fail(reason)
+      expect(await settled(retryAll(anotherClient(loggedOut), { reason, ...decision }))).toMatchObject({ waiting: 1 })
       expect(await settled(old.resume())).toMatchObject({ succeeded: 1 })
-      expect([receiver.ledger.effects.length, await previous.findAlerts(journal)]).toEqual([1, []])
+      expect([fakeApi.ledger.effects.length, await previous.findAlerts(journal)]).toEqual([1, []])
     })
 
     test.each([1, 2])('is billed once if the old release steps in after journal write %i', async (nth) => {
-      const { another, call, journal, old, receiver } = await fail(reason)
+      const { anotherClient, call, journal, old, fakeApi } = await fail(reason)
       let writes = 0
       const stepIn = async <T>(result: T): Promise<T> => {
         if (++writes !== nth) return result
@@ -72,9 +72,9 @@ describe.runIf(hasReleases())('beside the previous release', () => {
         insert: (entry, seen) => journal.insert(entry, seen).then(stepIn),
         replace: (entry) => journal.replace(entry).then(stepIn),
       }
-      await settled(retryAll(another({ journal: shared }), { reason, ...decision }))
+      await settled(retryAll(anotherClient({ journal: shared }), { reason, ...decision }))
       expect(writes).toBeGreaterThanOrEqual(nth)
-      expect([receiver.ledger.effects.length, await findAlerts(journal)]).toEqual([1, []])
+      expect([fakeApi.ledger.effects.length, await findAlerts(journal)]).toEqual([1, []])
     })
   })
 })

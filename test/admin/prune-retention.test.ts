@@ -2,23 +2,23 @@
 import { prune, recordEvidence } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime, recordNotApplied } from '../support/world.ts'
 import { DAY_MS, inStateOf, order, ref, stored, webhook } from './entry-states.ts'
 
 virtualTime()
 
 describe('prune()', () => {
   test('removes bodies and receipts after 30 days, and still deduplicates', async () => {
-    const { billing, another, receiver, journal } = setUp()
+    const { billing, anotherClient, fakeApi, journal } = setUp()
     const first = await settled(billing.charge(coffee, order))
-    await pass(29 * DAY_MS)
+    await advanceTime(29 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 1, operations: 0 })
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
     const text = JSON.stringify((await journal.list({}, 10)).entries)
     expect(text).not.toMatch(/pm_card|cus_1|createdAt/)
-    for (const again of [await settled(another().charge(coffee, order)), await another().find(ref)]) {
+    for (const again of [await settled(anotherClient().charge(coffee, order)), await anotherClient().find(ref)]) {
       expect(again).toMatchObject({
         status: 'succeeded',
         key: first.key,
@@ -26,14 +26,14 @@ describe('prune()', () => {
         source: 'journal',
       })
     }
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('still detects conflicts and replays declines after pruning', async () => {
-    const { billing, receiver } = setUp({ receiver: { paymentMethods: { pm_no: { declined: 'card_declined' } } } })
+    const { billing, fakeApi } = setUp({ fakeApi: { paymentMethods: { pm_no: { declined: 'card_declined' } } } })
     await settled(billing.charge(coffee, order))
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_no' }, { operationId: 'order-2' }))
-    await pass(365 * DAY_MS)
+    await advanceTime(365 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ bodies: 2, operations: 0 })
     await expect(settled(billing.charge({ ...coffee, amount: 1 }, order))).rejects.toMatchObject({ fields: ['amount'] })
     const declined = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_no' }, { operationId: 'order-2' }))
@@ -41,13 +41,13 @@ describe('prune()', () => {
     expect(await settled(billing.charge(coffee, { operationId: 'order-2', revision: 2 }))).toMatchObject({
       status: 'succeeded',
     })
-    expect(receiver.ledger.requests).toHaveLength(3)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
   })
 
   test.each(['pending', 'sending', 'accepted', 'unknown'] as const)('does not touch %s entries', async (state) => {
     const world = await inStateOf(state)
     const before = await stored(world)
-    await pass(400 * DAY_MS)
+    await advanceTime(400 * DAY_MS)
     expect(await settled(prune(world.billing))).toEqual({ bodies: 0, operations: 0 })
     expect(await stored(world)).toBe(before)
   })
@@ -56,7 +56,7 @@ describe('prune()', () => {
     const world = await inStateOf('rejected')
     await settled(recordEvidence(world.billing, ref, webhook))
     const before = await stored(world)
-    await pass(400 * DAY_MS)
+    await advanceTime(400 * DAY_MS)
     expect(await settled(prune(world.billing))).toEqual({ bodies: 0, operations: 0 })
     expect(await stored(world)).toBe(before)
   })
@@ -65,35 +65,35 @@ describe('prune()', () => {
   const job = { operationId: 'export:job-7' }
 
   test('deletes usage after 40 days, and does not resend a deleted event that is reported again', async () => {
-    const { billing, another, receiver } = setUp()
-    await pass(1000)
+    const { billing, anotherClient, fakeApi } = setUp()
+    await advanceTime(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
     await settled(billing.charge(coffee, order))
-    await pass(39 * DAY_MS)
+    await advanceTime(39 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
-    expect((await viewsOf(billing)).map((view) => view.kind)).toEqual(['charge'])
-    receiver.forgetKeys()
-    const again = await settled(another().recordUsage(usage, event))
+    expect((await listAllEntries(billing)).map((view) => view.kind)).toEqual(['charge'])
+    fakeApi.forgetKeys()
+    const again = await settled(anotherClient().recordUsage(usage, event))
     expect(again).toMatchObject({ status: 'unknown', delivery: 'ended' })
-    expect(receiver.ledger.effectsOf({ kind: 'usage' })).toHaveLength(1)
+    expect(fakeApi.ledger.effectsOf({ kind: 'usage' })).toHaveLength(1)
     // A new event is still sent normally.
     const fresh = { operationId: 'export:job-8', eventAtMs: Date.now() }
     expect(await settled(billing.recordUsage(usage, fresh))).toMatchObject({ status: 'succeeded' })
   })
 
   test('keeps contradicted usage until a manual decision resolves it', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const jobRef = { kind: 'usage', ...job }
     await settled(billing.recordUsage(usage, job))
     await settled(recordEvidence(billing, jobRef, { source: 'webhook', found: 'not-applied' }))
-    await pass(400 * DAY_MS)
+    await advanceTime(400 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
-    receiver.forgetKeys()
+    fakeApi.forgetKeys()
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ reason: 'contradicted' })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     await settled(
       recordEvidence(billing, jobRef, {
         source: 'decision',
@@ -103,35 +103,35 @@ describe('prune()', () => {
         receipt: { id: 'us_1' },
       }),
     )
-    await pass(41 * DAY_MS)
+    await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
   })
 
   test('still deduplicates usage after 40 days with local operation IDs', async () => {
-    const { billing, receiver } = setUp({ client: { operationIds: 'local' } })
-    await pass(1000)
+    const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
+    await advanceTime(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
-    await pass(41 * DAY_MS)
+    await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 1, operations: 0 })
-    receiver.forgetKeys()
+    fakeApi.forgetKeys()
     expect(await settled(billing.recordUsage(usage, event))).toMatchObject({ status: 'succeeded', source: 'journal' })
-    expect(receiver.ledger.effectsOf({ kind: 'usage' })).toHaveLength(1)
+    expect(fakeApi.ledger.effectsOf({ kind: 'usage' })).toHaveLength(1)
   })
 
   test('keeps all revisions of an operation while one is open', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(400, { times: 1, body: { error: 'bad' } })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(400, { times: 1, body: { error: 'bad' } })] } })
     await settled(billing.recordUsage(usage, job))
-    await pass(41 * DAY_MS)
-    receiver.faults.add(savedFailure(500))
-    await vouch(billing, { kind: 'usage', ...job })
+    await advanceTime(41 * DAY_MS)
+    fakeApi.faults.add(savedFailure(500))
+    await recordNotApplied(billing, { kind: 'usage', ...job })
     const next = { ...job, revision: 2 }
     expect(await settled(billing.recordUsage(usage, next))).toMatchObject({ reason: 'recorded-failure' })
     expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
     await settled(recordEvidence(billing, { kind: 'usage', ...job }, { ...webhook, receipt: { id: 'us_1' } }))
-    await pass(41 * DAY_MS)
+    await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
-    expect(await viewsOf(billing)).toEqual([])
+    expect(await listAllEntries(billing)).toEqual([])
   })
 
   test('applies custom retention times, and reports progress', async () => {
@@ -139,7 +139,7 @@ describe('prune()', () => {
     await settled(billing.charge(coffee, order))
     await settled(billing.recordUsage(usage, job))
     await settled(billing.consumeCredits({ amount: 1 }, job))
-    await pass(2000)
+    await advanceTime(2000)
     const done: number[] = []
     expect(
       await settled(
@@ -154,7 +154,7 @@ describe('prune()', () => {
       operations: 2,
     })
     expect(done.at(-1)).toBe(3)
-    expect((await viewsOf(billing)).map((view) => view.kind)).toEqual(['charge'])
+    expect((await listAllEntries(billing)).map((view) => view.kind)).toEqual(['charge'])
   })
 
   test('prunes 250 entries while a charge is running', { tags: 'full' }, async () => {
@@ -162,7 +162,7 @@ describe('prune()', () => {
     for (let number = 1; number <= 250; number += 1) {
       await settled(billing.charge(coffee, { operationId: `order-${number}` }))
     }
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     const [pruned, paid] = await settled(
       Promise.all([prune(billing, { bodiesAfterMs: DAY_MS }), billing.charge(coffee, { operationId: 'meanwhile' })]),
     )

@@ -8,7 +8,7 @@ import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { removeTree } from '../support/files.ts'
-import { coffee, setUp, viewsOf } from '../support/world.ts'
+import { coffee, setUp, listAllEntries } from '../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000 })
 
@@ -49,7 +49,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
 
   test('prunes expired bodies and operations once, and skips reading the others where possible', async () => {
     const { journal, seen } = made()
-    const { billing, another } = setUp({ journal })
+    const { billing, anotherClient } = setUp({ journal })
     for (let number = 0; number < 5; number += 1) {
       await billing.charge(coffee, { operationId: `order-${number}` })
       await billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: `export-${number}` })
@@ -58,12 +58,12 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     expect(await prune(billing)).toEqual({ bodies: 0, operations: 0 })
     expect(seen.entries).toBe(0)
     await new Promise((resolve) => setTimeout(resolve, 5))
-    const strict = another()
+    const strict = anotherClient()
     const soon = { bodiesAfterMs: 1, entriesAfterMs: { usage: 1 } }
     expect(await prune(strict, soon)).toEqual({ bodies: 5, operations: 5 })
     expect(await prune(strict, soon)).toEqual({ bodies: 0, operations: 0 })
     if (journal.listPrunable) expect(seen).toEqual({ lists: 0, entries: 10 })
-    expect((await viewsOf(strict)).map(({ operationId }) => operationId)).toEqual(
+    expect((await listAllEntries(strict)).map(({ operationId }) => operationId)).toEqual(
       Array.from({ length: 5 }, (_, number) => `order-${number}`),
     )
   })
@@ -80,7 +80,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     expect(await prune(billing, soon)).toEqual({ bodies: 1, operations: 0 })
     expect(await prune(billing, soon)).toEqual({ bodies: 0, operations: 0 })
     if (journal.listPrunable) expect(seen.entries).toBe(1)
-    expect(await viewsOf(billing)).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(1)
   })
 })
 

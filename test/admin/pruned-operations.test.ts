@@ -3,7 +3,7 @@ import { standard } from 'billonce'
 import { prune, retryRejected } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { pass, setUp, settled, viewsOf, virtualTime, vouch } from '../support/world.ts'
+import { advanceTime, setUp, settled, listAllEntries, virtualTime, recordNotApplied } from '../support/world.ts'
 
 virtualTime()
 
@@ -17,34 +17,34 @@ test.each([0, 0.1])(
     const now = performance.now.bind(performance)
     let moreMs = 0
     vi.spyOn(performance, 'now').mockImplementation(() => now() + (moreMs = Math.min(0.9, moreMs + stepMs)))
-    const { billing, receiver } = setUp({ client: { dialect: standard({ acceptanceMs: { usage: 35 * DAY_MS } }) } })
+    const { billing, fakeApi } = setUp({ client: { dialect: standard({ acceptanceMs: { usage: 35 * DAY_MS } }) } })
     const job = { operationId: 'export:job-7', eventAtMs: Date.now() }
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ status: 'succeeded' })
-    await pass(41 * DAY_MS)
+    await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
     // `too-late` would tell the user that the usage was never counted and must be billed some other way.
     const again = await settled(billing.recordUsage(usage, job))
     expect(again).toMatchObject({ status: 'unknown', reason: 'may-predate-journal' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 )
 
 test('keeps a retried operation while the key of its first revision may still be sent', async () => {
   const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
   const dialect = standard({ keyRetentionMs: 90 * DAY_MS })
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { dialect },
-    receiver: { faults: [refused], keyRetentionMs: 90 * DAY_MS },
+    fakeApi: { faults: [refused], keyRetentionMs: 90 * DAY_MS },
   })
   const ref = { kind: 'usage', operationId: 'export:job-7' }
   const job = { operationId: 'export:job-7', eventAtMs: Date.now() }
   await settled(billing.recordUsage(usage, job))
-  await vouch(billing, ref)
+  await recordNotApplied(billing, ref)
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
-  await pass(41 * DAY_MS)
+  await advanceTime(41 * DAY_MS)
   await settled(prune(billing))
   await settled(billing.recordUsage(usage, job))
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([
@@ -52,32 +52,32 @@ test.each([
   { state: 'unknown', faults: [savedFailure(500, { afterEffect: true })], removedLater: 0 },
 ])('keeps an operation until its latest revision is final and old: $state', async ({ state, faults, removedLater }) => {
   const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
-  const { billing, receiver } = setUp({ receiver: { faults: [refused] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [refused] } })
   const job = { operationId: 'export:job-7' }
   const ref = { kind: 'usage', ...job }
   await settled(billing.recordUsage(usage, job))
-  await vouch(billing, ref)
-  await pass(20 * DAY_MS)
-  receiver.faults.add(...faults)
+  await recordNotApplied(billing, ref)
+  await advanceTime(20 * DAY_MS)
+  fakeApi.faults.add(...faults)
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: state, revision: 2 })
-  await pass(21 * DAY_MS)
+  await advanceTime(21 * DAY_MS)
   expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
   await settled(billing.recordUsage(usage, job))
-  expect(receiver.ledger.effects).toHaveLength(1)
-  await pass(20 * DAY_MS)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  await advanceTime(20 * DAY_MS)
   expect(await settled(prune(billing))).toMatchObject({ operations: removedLater })
-  expect(await viewsOf(billing)).toHaveLength(removedLater === 1 ? 0 : 2)
+  expect(await listAllEntries(billing)).toHaveLength(removedLater === 1 ? 0 : 2)
 })
 
 test('deletes both revisions of an old operation, as the dry run predicts', async () => {
   const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
-  const { billing } = setUp({ receiver: { faults: [refused] } })
+  const { billing } = setUp({ fakeApi: { faults: [refused] } })
   const ref = { kind: 'usage', operationId: 'export:job-7' }
   await settled(billing.recordUsage(usage, { operationId: ref.operationId }))
-  await vouch(billing, ref)
+  await recordNotApplied(billing, ref)
   await settled(retryRejected(billing, ref))
-  await pass(41 * DAY_MS)
+  await advanceTime(41 * DAY_MS)
   expect(await settled(prune(billing, { dryRun: true }))).toEqual({ bodies: 0, operations: 1 })
-  expect(await viewsOf(billing)).toHaveLength(2)
+  expect(await listAllEntries(billing)).toHaveLength(2)
   expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 1 })
 })

@@ -11,7 +11,7 @@ import type { Fault } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { billonce, temporaryFolder } from '../cli/cli.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 
 const order = { operationId: 'order-1' }
 const lost = loseResponse({ attempt: 1 })
@@ -30,13 +30,13 @@ describe('in virtual time', () => {
       vi.unstubAllGlobals()
     })
     const { billing, events } = setUp({
-      receiver: { faults: [status(401, { attempt: 1 }), reject(2, 'sold_out')] },
+      fakeApi: { faults: [status(401, { attempt: 1 }), reject(2, 'sold_out')] },
       client: { retry: { alsoStatuses: [401] } },
     })
 
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({ status: 'unknown', reason: 'refused-unproven', code: 'sold_out' })
-    expect(await viewsOf(billing)).toMatchObject([{ attempts: [{ status: 401 }, { code: 'sold_out' }] }])
+    expect(await listAllEntries(billing)).toMatchObject([{ attempts: [{ status: 401 }, { code: 'sold_out' }] }])
     expect(await findAlerts(billing, { olderThanMs: 0 })).toMatchObject([{ reason: 'undelivered', code: 'sold_out' }])
 
     const [thrown] = await Promise.allSettled([Promise.resolve(outcome).then(unwrap)])
@@ -44,22 +44,22 @@ describe('in virtual time', () => {
   })
 
   test('reports the latest code after other failures, and after delivery has ended', async () => {
-    const { billing } = setUp({ receiver: { faults: [lost, reject(2, 'closed'), reject(3, 'sold_out'), failFrom(4)] } })
+    const { billing } = setUp({ fakeApi: { faults: [lost, reject(2, 'closed'), reject(3, 'sold_out'), failFrom(4)] } })
     const charge = () => settled(billing.charge(coffee, order))
     await charge()
     await charge()
     expect(await charge()).toMatchObject({ reason: 'no-clear-reply', code: 'sold_out' })
 
-    await pass(24 * 3_600_000)
+    await advanceTime(24 * 3_600_000)
     expect(await charge()).toMatchObject({ delivery: 'ended', code: 'sold_out' })
     expect(await findAlerts(billing)).toMatchObject([{ reason: 'unknown', code: 'sold_out' }])
   })
 
   test('leaves an earlier code out of the alert about a final rejection', async () => {
     const faults = [status(500, { attempt: 1 }), reject(2, 'closed')]
-    const { billing } = setUp({ receiver: { faults } })
+    const { billing } = setUp({ fakeApi: { faults } })
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
-    await pass(3_600_000)
+    await advanceTime(3_600_000)
     await settled(billing.resume())
 
     const [alert] = await settled(findAlerts(billing))
@@ -79,12 +79,12 @@ describe('in virtual time', () => {
       return { ...verdict, rejection: { ...verdict.rejection, code: code as string } }
     }
     const { billing } = setUp({
-      receiver: { faults: [lost, reject(2, 'no')] },
+      fakeApi: { faults: [lost, reject(2, 'no')] },
       client: { dialect: { ...base, classify } },
     })
 
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ reason: 'refused-unproven' })
-    const [view] = await viewsOf(billing)
+    const [view] = await listAllEntries(billing)
     expect(view?.attempts.at(-1)?.code).toBe(stored)
   })
 })
@@ -96,7 +96,7 @@ test('billonce show prints the code', async () => {
   onTestFinished(() => folder.remove())
   const path = folder.file('journal.sqlite')
   const journal = sqliteJournal({ path })
-  const { billing } = setUp({ journal, client, receiver: { faults: [lost, reject(2, 'sold_out')] } })
+  const { billing } = setUp({ journal, client, fakeApi: { faults: [lost, reject(2, 'sold_out')] } })
   const { key } = await billing.charge(coffee, order)
   await billing.close()
   await journal.close()
@@ -108,7 +108,7 @@ test('billonce show prints the code', async () => {
 
 test.runIf(hasReleases())('the previous release delivers the write, and keeps the code', { tags: 'full' }, async () => {
   const previous = await loadRelease<typeof Billonce & typeof Extend>(PREVIOUS_RELEASE, 'billonce', 'billonce/extend')
-  const { billing, journal, receiver } = setUp({ client, receiver: { faults: [lost, reject(2, 'sold_out')] } })
+  const { billing, journal, fakeApi } = setUp({ client, fakeApi: { faults: [lost, reject(2, 'sold_out')] } })
   const { key } = await billing.charge(coffee, order)
 
   const entry = (await journal.get(BASE_URL, key))!
@@ -119,10 +119,10 @@ test.runIf(hasReleases())('the previous release delivers the write, and keeps th
     baseUrl: BASE_URL,
     scope: SCOPE,
     journal,
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
     credentials: { authorization: 'Bearer sk_test' },
   })
   expect((await old.charge(coffee, order)).status).toBe('succeeded')
-  expect(await viewsOf(billing)).toMatchObject([{ attempts: [{}, { code: 'sold_out' }, {}] }])
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(await listAllEntries(billing)).toMatchObject([{ attempts: [{}, { code: 'sold_out' }, {}] }])
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })

@@ -8,7 +8,7 @@ import type { Shop } from '../addons/stripe/shop.ts'
 import { loadPayments } from '../addons/stripe/simulation/releases.ts'
 import type { CreatePayments } from '../addons/stripe/simulation/releases.ts'
 import { hasReleases, PREVIOUS_RELEASE } from '../support/releases.ts'
-import { pass, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -33,7 +33,7 @@ describe.runIf(hasReleases())('the previous release', { tags: ['long'] }, () => 
       payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) }),
     )
     payments.start()
-    await pass(600_000)
+    await advanceTime(600_000)
     await payments.close()
     return answer
   }
@@ -41,7 +41,7 @@ describe.runIf(hasReleases())('the previous release', { tags: ['long'] }, () => 
   test('runs onPaid for an order whose alert was acknowledged', async () => {
     const shop = openShop()
     await runJob(shop, saveCard(shop, VISA), shop.newBackend({ onPaid: () => Promise.reject(new Error('A bug.')) }))
-    await pass(3_600_000)
+    await advanceTime(3_600_000)
     const [alert] = await findAlerts(shop.journal)
     await acknowledgeAlert(shop.journal, alert as EntryAlert, { by: 'Ada', why: 'shipped by hand' })
     expect(await chargeWithRelease(shop)).toMatchObject({ status: 'paid' })

@@ -2,7 +2,7 @@
 import { retryOperation } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { HOUR_MS } from '../../src/core/model/time.ts'
-import { coffee, pass, settled, setUp, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -12,15 +12,15 @@ test.each([
 ])(
   'with notSentElsewhere: %s, a retry that waits past the first key window sends %i',
   async (notSentElsewhere, sent) => {
-    const { another, billing, receiver } = setUp()
-    const signedOut = another({ credentials: () => Promise.reject(new Error('Signed out.')) })
+    const { anotherClient, billing, fakeApi } = setUp()
+    const signedOut = anotherClient({ credentials: () => Promise.reject(new Error('Signed out.')) })
     await settled(signedOut.charge(coffee, { operationId: 'order-1' }))
-    await pass(22.5 * HOUR_MS)
+    await advanceTime(22.5 * HOUR_MS)
     expect(await settled(signedOut.resume())).toMatchObject({ canceled: 1 })
     const decision = { by: 'Ada', why: 'the API is back', notSentElsewhere }
     await settled(retryOperation(signedOut, { kind: 'charge', operationId: 'order-1' }, decision))
-    await pass(0.75 * HOUR_MS)
+    await advanceTime(0.75 * HOUR_MS)
     await settled(billing.resume())
-    expect(receiver.ledger.requests).toHaveLength(sent)
+    expect(fakeApi.ledger.requests).toHaveLength(sent)
   },
 )

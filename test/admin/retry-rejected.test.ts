@@ -2,7 +2,7 @@
 import { retryRejected } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, pass, setUp, settled, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, setUp, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -11,24 +11,27 @@ const ref = { kind: 'charge', ...order }
 const refused = status(400, { body: { error: { code: 'bad_deploy' } } })
 
 test('does not retry a revision that already has a successor', async () => {
-  const { billing, receiver } = setUp({ client: { operationIds: 'local' }, receiver: { faults: [refused] } })
+  const { billing, fakeApi } = setUp({ client: { operationIds: 'local' }, fakeApi: { faults: [refused] } })
   const { key } = await settled(billing.charge(coffee, order))
   expect(await settled(retryRejected(billing, { key }))).toMatchObject({ status: 'rejected', revision: 2 })
   for (const again of [{ key }, { ...ref, revision: 1 }])
     await expect(settled(retryRejected(billing, again))).rejects.toMatchObject({ reason: 'nothing-to-retry' })
   // Without a revision, it retries the latest one.
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ revision: 3 })
-  expect(receiver.ledger.requests).toHaveLength(3)
+  expect(fakeApi.ledger.requests).toHaveLength(3)
 })
 
 test("throws a conflict if another operation uses the next revision's key", async () => {
-  const { billing, receiver, another } = setUp({ client: { operationIds: 'local' }, receiver: { faults: [refused] } })
+  const { billing, fakeApi, anotherClient } = setUp({
+    client: { operationIds: 'local' },
+    fakeApi: { faults: [refused] },
+  })
   await settled(billing.charge(coffee, order))
   // Get the next revision's key from a separate journal.
   const probe = setUp()
   const { key } = await settled(probe.billing.charge(coffee, { ...order, revision: 2 }))
-  receiver.faults.clear()
-  await settled(another().charge(coffee, { operationId: 'order-2', idempotencyKey: key }))
+  fakeApi.faults.clear()
+  await settled(anotherClient().charge(coffee, { operationId: 'order-2', idempotencyKey: key }))
   await expect(settled(retryRejected(billing, ref))).rejects.toMatchObject({ code: 'ERR_OPERATION_CONFLICT' })
 })
 
@@ -36,10 +39,10 @@ test('limits the send deadline to an hour when retrying a reopened charge', asyn
   const bad = status(400, { request: 2, body: { error: { code: 'bad_deploy' } } })
   const { billing } = setUp({
     client: { operationIds: 'local' },
-    receiver: { faults: [status(429, { request: [1, 3] }), bad] },
+    fakeApi: { faults: [status(429, { request: [1, 3] }), bad] },
   })
   await settled(billing.charge(coffee, order))
-  await pass(72 * 3_600_000)
+  await advanceTime(72 * 3_600_000)
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })
   const again = await settled(retryRejected(billing, ref))
   expect(again).toMatchObject({ status: 'deferred', sendBeforeAtMs: Date.now() + 3_600_000 })

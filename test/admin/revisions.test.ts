@@ -8,7 +8,7 @@ import { prune, recordEvidence, retryRejected } from 'billonce/admin'
 import { delay, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime, recordNotApplied } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()
@@ -31,7 +31,7 @@ async function refusalOf(asked: Promise<unknown>): Promise<RevisionRefusedError>
 }
 
 const distinct = (world: World, of: 'key' | 'body'): number =>
-  new Set(world.receiver.ledger.requests.map((request) => request[of])).size
+  new Set(world.fakeApi.ledger.requests.map((request) => request[of])).size
 
 describe('retrying a declined charge from two tabs', () => {
   test.each([
@@ -39,10 +39,10 @@ describe('retrying a declined charge from two tabs', () => {
     ['the server is slow', { latencyMs: 3000 }],
     ['the first response for the new card is lost', { faults: [loseResponse({ request: 2 })] }],
     ['the requests overlap', { faults: [delay(5000, { request: 2 })] }],
-  ])('charges the new card once when %s', async (_how, receiver) => {
-    const world = setUp({ receiver })
-    const { billing, another } = world
-    const tabs = [billing, another()]
+  ])('charges the new card once when %s', async (_how, fakeApi) => {
+    const world = setUp({ fakeApi })
+    const { billing, anotherClient } = world
+    const tabs = [billing, anotherClient()]
     const first = await settled(Promise.all(tabs.map((tab) => tab.charge(declined, order))))
     expect(first.map((outcome) => outcome.status)).toEqual(['rejected', 'rejected'])
     const outcomes = await settled(Promise.all(tabs.map((tab) => tab.charge(otherCard, second))))
@@ -51,42 +51,42 @@ describe('retrying a declined charge from two tabs', () => {
       { status: 'succeeded', revision: 2 },
     ])
     expect(outcomes[0]?.key).toBe(outcomes[1]?.key)
-    expect(await viewsOf(billing)).toHaveLength(2)
+    expect(await listAllEntries(billing)).toHaveLength(2)
     expect(distinct(world, 'key')).toBe(2)
     expect(distinct(world, 'body')).toBe(2)
-    expect(world.receiver.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_card_2' } }])
+    expect(world.fakeApi.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_card_2' } }])
   })
 
   test('charges one of two different cards, and reports a conflict for the other', async () => {
-    const world = setUp({ receiver: { latencyMs: 100 } })
-    const { billing, another } = world
+    const world = setUp({ fakeApi: { latencyMs: 100 } })
+    const { billing, anotherClient } = world
     await settled(billing.charge(declined, order))
     const results = await settled(
       Promise.allSettled([
         billing.charge(otherCard, second),
-        another().charge({ ...coffee, paymentMethod: 'pm_card_3' }, second),
+        anotherClient().charge({ ...coffee, paymentMethod: 'pm_card_3' }, second),
       ]),
     )
     expect(results.map((result) => result.status).toSorted()).toEqual(['fulfilled', 'rejected'])
     expect(results.find((result) => result.status === 'rejected')).toMatchObject({
       reason: { code: 'ERR_OPERATION_CONFLICT', fields: ['paymentMethod'] },
     })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('charges once when a device that never saw the decline uses the same revision', async () => {
-    const { billing, another, receiver } = setUp()
+    const { billing, anotherClient, fakeApi } = setUp()
     await settled(billing.charge(declined, order))
-    const phone = another({ journal: setUp().journal })
+    const phone = anotherClient({ journal: setUp().journal })
     const outcomes = await settled(Promise.all([billing, phone].map((tab) => tab.charge(otherCard, second))))
     expect(outcomes.map((outcome) => outcome.status)).toEqual(['succeeded', 'succeeded'])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
 describe('while revision 1 is unknown', () => {
   test('rejects revision 2 with an error that names the open revision and the fix', async () => {
-    const { billing } = setUp({ receiver: { faults: [savedFailure(500, { afterEffect: true })] } })
+    const { billing } = setUp({ fakeApi: { faults: [savedFailure(500, { afterEffect: true })] } })
     const { key } = await settled(billing.charge(coffee, order))
     const error = await refusalOf(billing.charge(otherCard, second))
     expect(error).toMatchObject({ reason: 'earlier-revision-open', entry: { key, state: 'unknown' } })
@@ -96,23 +96,23 @@ describe('while revision 1 is unknown', () => {
 
   test('allows revision 2 if revision 1 is confirmed as failed, and returns revision 1 if it was charged', async () => {
     for (const found of ['applied', 'not-applied'] as const) {
-      const { billing, receiver } = setUp({ receiver: { faults: [savedFailure(500, { times: 1 })] } })
+      const { billing, fakeApi } = setUp({ fakeApi: { faults: [savedFailure(500, { times: 1 })] } })
       await settled(billing.charge(coffee, order))
-      await pass(HOUR_MS)
+      await advanceTime(HOUR_MS)
       const evidence = found === 'applied' ? { ...decision, found, receipt } : { ...decision, found }
       await settled(recordEvidence(billing, ref, evidence))
       const outcome = await settled(billing.charge(otherCard, second))
       expect(outcome).toMatchObject({ status: 'succeeded', revision: found === 'applied' ? 1 : 2 })
-      expect(receiver.ledger.effects).toHaveLength(found === 'applied' ? 0 : 1)
+      expect(fakeApi.ledger.effects).toHaveLength(found === 'applied' ? 0 : 1)
     }
   })
 })
 
 test('returns the successful revision when a later one is requested', async () => {
-  const { billing, another, receiver } = setUp()
+  const { billing, anotherClient, fakeApi } = setUp()
   await settled(billing.charge(declined, order))
   await settled(billing.charge(otherCard, second))
-  for (const client of [billing, another()]) {
+  for (const client of [billing, anotherClient()]) {
     for (const revision of [3, 4, 17]) {
       expect(await settled(client.charge(coffee, { ...order, revision }))).toMatchObject({
         status: 'succeeded',
@@ -121,19 +121,19 @@ test('returns the successful revision when a later one is requested', async () =
       })
     }
   }
-  expect(receiver.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
 })
 
 describe('servers that do not cache rejections', () => {
   const frees = (longestRequestMs: number) => ({
     client: { dialect: standard({ keepsRejections: false, longestRequestMs }) },
-    receiver: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
   })
 
   test.each([120_000, 600_000])(
     'blocks the next revision until a lost request can no longer arrive (%s ms)',
     async (longestMs) => {
-      const { billing, receiver } = setUp(frees(longestMs))
+      const { billing, fakeApi } = setUp(frees(longestMs))
       const beganAtMs = Date.now()
       // The server forgot the key when it rejected the second attempt, and the first may still arrive.
       expect(await settled(billing.charge(declined, order))).toMatchObject({
@@ -141,27 +141,27 @@ describe('servers that do not cache rejections', () => {
         reason: 'refused-unproven',
         attempts: 2,
       })
-      const { length } = receiver.ledger.requests
-      await pass(beganAtMs + longestMs - Date.now() - 1)
+      const { length } = fakeApi.ledger.requests
+      await advanceTime(beganAtMs + longestMs - Date.now() - 1)
       expect(await settled(billing.resume({ deadlineMs: 1 }))).toMatchObject({ waiting: 1 })
       expect((await refusalOf(billing.charge(otherCard, second))).reason).toBe('earlier-revision-open')
       await refusalOf(retryRejected(billing, ref))
-      expect(receiver.ledger.requests).toHaveLength(length)
-      await pass(1000)
+      expect(fakeApi.ledger.requests).toHaveLength(length)
+      await advanceTime(1000)
       expect(await settled(billing.resume())).toMatchObject({ rejected: 1 })
       expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded', revision: 2 })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 
   test('allows the next revision immediately if no response was lost', async () => {
-    const { billing } = setUp({ ...frees(120_000), receiver: { keepsRejections: false } })
+    const { billing } = setUp({ ...frees(120_000), fakeApi: { keepsRejections: false } })
     await settled(billing.charge(declined, order))
     expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded' })
   })
 
   test('allows the next revision after a replayed decline if the server does cache rejections', async () => {
-    const { billing } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+    const { billing } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const first = await settled(billing.charge(declined, order))
     expect(first).toMatchObject({ status: 'rejected', markedReplay: true })
     expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded' })
@@ -177,16 +177,16 @@ describe('a late success for revision 1 while revision 2 is open', () => {
     events: BillingEvent[]
   }> {
     const world = setUp({
-      receiver: { faults: [status(402, { request: 2, body: { error: { code: 'card_declined' } } })] },
+      fakeApi: { faults: [status(402, { request: 2, body: { error: { code: 'card_declined' } } })] },
     })
     let release = (): void => {}
     const held = new Promise<void>((resolve) => (release = resolve))
     let fetches = 0
-    const slow = world.another({
+    const slow = world.anotherClient({
       retry: { attemptTimeoutMs: 250_000, deadlineMs: 600_000 },
       fetch: async (input, init) => {
         fetches += 1
-        const response = await world.receiver.fetch(input, init)
+        const response = await world.fakeApi.fetch(input, init)
         if (fetches === 1) await held
         return response
       },
@@ -194,11 +194,11 @@ describe('a late success for revision 1 while revision 2 is open', () => {
     const events: BillingEvent[] = []
     slow.subscribe((event) => events.push(event))
     const late = slow.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     const lockless = interceptJournal(world.journal, async (call, run) =>
       call.method === 'isGone' ? true : await run(),
     )
-    expect(await settled(world.another({ journal: lockless }).charge(coffee, order))).toMatchObject({
+    expect(await settled(world.anotherClient({ journal: lockless }).charge(coffee, order))).toMatchObject({
       status: 'rejected',
     })
     return { world, late, release, events }
@@ -209,9 +209,9 @@ describe('a late success for revision 1 while revision 2 is open', () => {
 
   test('records the contradiction, and stops revision 2 before its next attempt', async () => {
     const { world, late, release, events } = await underWay()
-    world.receiver.faults.add(status(503, withNewCard))
+    world.fakeApi.faults.add(status(503, withNewCard))
     const next = world.billing.charge(otherCard, { ...second, deadlineMs: 60_000 })
-    await pass(50)
+    await advanceTime(50)
     release()
     const outcome = await settled(late)
     expect(outcome).toMatchObject({
@@ -220,22 +220,22 @@ describe('a late success for revision 1 while revision 2 is open', () => {
       contradiction: { word: 'succeeded', attempt: 1, receipt: { id: 'ch_000001' } },
     })
     expect(events).toContainEqual(expect.objectContaining({ type: 'contradiction', key: outcome.key }))
-    const { length } = world.receiver.ledger.requests
+    const { length } = world.fakeApi.ledger.requests
     expect(await settled(next)).toMatchObject({ reason: 'contradicted', revision: 1 })
-    expect(world.receiver.ledger.requests).toHaveLength(length)
-    world.receiver.faults.clear()
-    await pass(HOUR_MS)
-    await settled(world.another().resume())
-    expect(world.receiver.ledger.requests).toHaveLength(length)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(length)
+    world.fakeApi.faults.clear()
+    await advanceTime(HOUR_MS)
+    await settled(world.anotherClient().resume())
+    expect(world.fakeApi.ledger.requests).toHaveLength(length)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each(['a webhook', 'a late response'])(
     'never resends revision 2 after %s, once support confirms that revision 1 was charged',
     async (how) => {
       const { world, late, release } = await underWay()
-      const { billing, another, receiver } = world
-      receiver.faults.add(status(429, withNewCard))
+      const { billing, anotherClient, fakeApi } = world
+      fakeApi.faults.add(status(429, withNewCard))
       expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'deferred', revision: 2 })
       const one = { ...ref, revision: 1 }
       if (how === 'a webhook') {
@@ -244,29 +244,29 @@ describe('a late success for revision 1 while revision 2 is open', () => {
       }
       release()
       await settled(late)
-      receiver.faults.clear()
+      fakeApi.faults.clear()
       expect(await billing.find(ref)).toMatchObject({ reason: 'contradicted', revision: 1 })
       await settled(recordEvidence(billing, one, { ...decision, found: 'applied', receipt }))
-      const { length } = receiver.ledger.requests
-      await settled(another().resume())
-      const stop = another().start()
-      await pass(600_000)
+      const { length } = fakeApi.ledger.requests
+      await settled(anotherClient().resume())
+      const stop = anotherClient().start()
+      await advanceTime(600_000)
       stop()
-      await settled(another().charge(otherCard, second))
-      expect(receiver.ledger.requests).toHaveLength(length)
-      expect(receiver.ledger.effects).toHaveLength(1)
+      await settled(anotherClient().charge(otherCard, second))
+      expect(fakeApi.ledger.requests).toHaveLength(length)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 
   test('resumes revision 2 once support confirms that revision 1 was not charged', async () => {
     const { world, late, release } = await underWay()
-    world.receiver.faults.add(status(429, withNewCard))
+    world.fakeApi.faults.add(status(429, withNewCard))
     await settled(world.billing.charge(otherCard, second))
     release()
     await settled(late)
-    world.receiver.faults.clear()
+    world.fakeApi.faults.clear()
     await settled(recordEvidence(world.billing, { ...ref, revision: 1 }, { ...decision, found: 'not-applied' }))
-    expect(await settled(world.another().resume())).toMatchObject({ total: 1, succeeded: 1 })
+    expect(await settled(world.anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
     expect(await world.billing.find(ref)).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 })
@@ -280,158 +280,160 @@ describe('retryRejected()', () => {
   async function refused(client: Parameters<typeof setUp>[0] = {}): Promise<World> {
     const world = setUp({
       ...client,
-      receiver: { faults: [status(400, { body: { error: { code: 'no_such_meter' } } })] },
+      fakeApi: { faults: [status(400, { body: { error: { code: 'no_such_meter' } } })] },
     })
     expect(await settled(world.billing.recordUsage(usage, job))).toMatchObject({
       status: 'rejected',
       rejection: { kind: 'invalid', behindKey: false },
     })
-    world.receiver.faults.clear()
+    world.fakeApi.faults.clear()
     return world
   }
 
   /** Like `refused`, plus evidence that no other device has sent it. */
   async function refusedEverywhere(client: Parameters<typeof setUp>[0] = {}): Promise<World> {
     const world = await refused(client)
-    await vouch(world.billing, jobRef)
+    await recordNotApplied(world.billing, jobRef)
     return world
   }
 
   test('sends the stored body under the key of the next revision', async () => {
     const world = await refusedEverywhere()
-    const { billing, receiver } = world
+    const { billing, fakeApi } = world
     const outcome = await settled(retryRejected(billing, jobRef))
     expect(outcome).toMatchObject({ status: 'succeeded', revision: 2, source: 'receiver' })
     expect(distinct(world, 'key')).toBe(2)
     expect(distinct(world, 'body')).toBe(1)
-    expect(receiver.ledger.effects).toMatchObject([{ kind: 'usage', key: outcome.key, params: usage }])
+    expect(fakeApi.ledger.effects).toMatchObject([{ kind: 'usage', key: outcome.key, params: usage }])
   })
 
   test('answers a later call for the same operation from the journal', async () => {
-    const { billing, another, receiver } = await refusedEverywhere()
+    const { billing, anotherClient, fakeApi } = await refusedEverywhere()
     await settled(retryRejected(billing, jobRef))
-    const again = await settled(another().recordUsage(usage, job))
+    const again = await settled(anotherClient().recordUsage(usage, job))
     expect(again).toMatchObject({ status: 'succeeded', revision: 2, source: 'journal' })
-    expect(await settled(another().recordUsage(usage, { ...job, revision: 2 }))).toMatchObject({ status: 'succeeded' })
-    await expect(settled(another().recordUsage({ ...usage, quantity: 4 }, job))).rejects.toMatchObject({
+    expect(await settled(anotherClient().recordUsage(usage, { ...job, revision: 2 }))).toMatchObject({
+      status: 'succeeded',
+    })
+    await expect(settled(anotherClient().recordUsage({ ...usage, quantity: 4 }, job))).rejects.toMatchObject({
       fields: ['quantity'],
     })
-    expect(receiver.ledger.requests).toHaveLength(2)
+    expect(fakeApi.ledger.requests).toHaveLength(2)
   })
 
   test('throws until the rejection is confirmed, if the server did not cache it', async () => {
-    const { billing, receiver } = await refused()
+    const { billing, fakeApi } = await refused()
     expect((await refusalOf(retryRejected(billing, jobRef))).reason).toBe('unrecorded-refusal')
-    expect(receiver.ledger.requests).toHaveLength(1)
-    expect(await viewsOf(billing)).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(1)
     // With `operationIds: 'local'`, no other device can have sent it.
     const own = await refused({ client: { operationIds: 'local' } })
     expect(await settled(retryRejected(own.billing, jobRef))).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 
   test('is not blocked by a success on another meter with the same operation ID', async () => {
-    const { billing, receiver } = await refusedEverywhere()
+    const { billing, fakeApi } = await refusedEverywhere()
     await settled(billing.recordUsage({ ...usage, meter: 'pages' }, job))
     await settled(billing.recordUsage(usage, { ...job, revision: 2, background: true }))
     await settled(billing.resume())
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test('needs no confirmation after a decline that the server cached', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(402, { times: 1, body: { error: 'no' } })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(402, { times: 1, body: { error: 'no' } })] } })
     await settled(billing.charge(coffee, order))
     expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('treats a rejection of the new key as final, even if the event predates the journal', async () => {
     const no = { error: { code: 'no_such_customer' } }
-    const { billing, receiver } = setUp({ receiver: { faults: [status(402, { times: 1, body: no })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(402, { times: 1, body: no })] } })
     await settled(billing.charge(coffee, { ...order, eventAtMs: Date.now() - 3_600_000 }))
-    receiver.faults.clear()
-    receiver.faults.add(status(400, { body: no }))
+    fakeApi.faults.clear()
+    fakeApi.faults.add(status(400, { body: no }))
     expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'rejected', revision: 2 })
   })
 
   test('gives the new revision a fresh send deadline a day later', async () => {
-    const { billing } = setUp({ receiver: { faults: [status(402, { times: 1, body: { error: 'no' } })] } })
+    const { billing } = setUp({ fakeApi: { faults: [status(402, { times: 1, body: { error: 'no' } })] } })
     await settled(billing.charge(coffee, order))
-    await pass(25 * 3_600_000)
+    await advanceTime(25 * 3_600_000)
     expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 
   test('opens one revision for two concurrent calls', async () => {
-    const { billing, another, receiver } = await refusedEverywhere()
+    const { billing, anotherClient, fakeApi } = await refusedEverywhere()
     const results = await settled(
-      Promise.allSettled([billing, another()].map((client) => retryRejected(client, jobRef))),
+      Promise.allSettled([billing, anotherClient()].map((client) => retryRejected(client, jobRef))),
     )
     expect(results.filter((result) => result.status === 'fulfilled').length).toBeGreaterThan(0)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(await viewsOf(billing)).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(2)
   })
 
   test('shares the revision with a concurrent write that requests it', async () => {
-    const { billing, another, receiver } = await refusedEverywhere()
+    const { billing, anotherClient, fakeApi } = await refusedEverywhere()
     await settled(
-      Promise.allSettled([retryRejected(billing, jobRef), another().recordUsage(usage, { ...job, revision: 2 })]),
+      Promise.allSettled([retryRejected(billing, jobRef), anotherClient().recordUsage(usage, { ...job, revision: 2 })]),
     )
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(await viewsOf(billing)).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(2)
   })
 
   test('opens revision 3 after revision 2 is rejected too', async () => {
-    const { billing, receiver } = await refusedEverywhere()
-    receiver.faults.add(status(400, { times: 1, body: { error: 'no_such_meter' } }))
+    const { billing, fakeApi } = await refusedEverywhere()
+    fakeApi.faults.add(status(400, { times: 1, body: { error: 'no_such_meter' } }))
     expect(await settled(retryRejected(billing, jobRef))).toMatchObject({ status: 'rejected', revision: 2 })
-    await vouch(billing, jobRef)
+    await recordNotApplied(billing, jobRef)
     expect(await settled(retryRejected(billing, { ...jobRef, revision: 2 }))).toMatchObject({
       status: 'succeeded',
       revision: 3,
     })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('lets another process resume the new revision after a lost response', async () => {
-    const { billing, another, receiver } = await refusedEverywhere()
-    receiver.faults.add(loseResponse())
+    const { billing, anotherClient, fakeApi } = await refusedEverywhere()
+    fakeApi.faults.add(loseResponse())
     const outcome = await settled(retryRejected(billing, jobRef))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', revision: 2 })
-    receiver.faults.clear()
-    expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    fakeApi.faults.clear()
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('restarts key expiry for the new key, even weeks later', async () => {
-    const { billing, receiver } = await refusedEverywhere()
-    await pass(20 * DAY_MS)
+    const { billing, fakeApi } = await refusedEverywhere()
+    await advanceTime(20 * DAY_MS)
     expect(await settled(retryRejected(billing, jobRef))).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('throws if the body has been pruned', async () => {
-    const { billing, receiver } = await refusedEverywhere()
-    await pass(31 * DAY_MS)
+    const { billing, fakeApi } = await refusedEverywhere()
+    await advanceTime(31 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ bodies: 1 })
     const error = await refusalOf(retryRejected(billing, jobRef))
     expect(error.reason).toBe('nothing-to-retry')
     expect(error.message).toContain('body')
-    expect(await viewsOf(billing)).toHaveLength(1)
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test.each<[string, Parameters<typeof setUp>[0]]>([
-    ['pending', { receiver: { faults: [status(429, { attempt: 1 })] } }],
-    ['sending', { client: { retry: { maxAttempts: 1 } }, receiver: { faults: [loseResponse({ attempt: 1 })] } }],
-    ['unknown', { receiver: { faults: [savedFailure(500)] } }],
-    ['accepted', { receiver: { paymentMethods: { pm_card: { status: 'processing' } } } }],
+    ['pending', { fakeApi: { faults: [status(429, { attempt: 1 })] } }],
+    ['sending', { client: { retry: { maxAttempts: 1 } }, fakeApi: { faults: [loseResponse({ attempt: 1 })] } }],
+    ['unknown', { fakeApi: { faults: [savedFailure(500)] } }],
+    ['accepted', { fakeApi: { paymentMethods: { pm_card: { status: 'processing' } } } }],
     ['succeeded', {}],
   ])('throws if the entry is %s', async (state, options) => {
-    const { billing, receiver } = setUp(options)
+    const { billing, fakeApi } = setUp(options)
     await settled(billing.charge(coffee, order))
-    const { length } = receiver.ledger.requests
+    const { length } = fakeApi.ledger.requests
     const error = await refusalOf(retryRejected(billing, ref))
     expect(error).toMatchObject({ reason: 'nothing-to-retry', entry: { state } })
-    expect(receiver.ledger.requests).toHaveLength(length)
+    expect(fakeApi.ledger.requests).toHaveLength(length)
   })
 
   test('throws ERR_NOT_FOUND for an operation that is not in the journal', async () => {
@@ -441,68 +443,68 @@ describe('retryRejected()', () => {
 
   // The event is old but the new revision's key is not, so repeating the call must not expire it.
   test('keeps retrying the new revision when a job reports the original usage again weeks later', async () => {
-    const world = setUp({ receiver: { faults: [status(400, { request: 1, body: { error: 'no_such_meter' } })] } })
-    const { billing, receiver } = world
-    await pass(1000)
+    const world = setUp({ fakeApi: { faults: [status(400, { request: 1, body: { error: 'no_such_meter' } })] } })
+    const { billing, fakeApi } = world
+    await advanceTime(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
-    await pass(20 * DAY_MS)
-    await vouch(billing, jobRef)
-    receiver.faults.add(loseResponse())
+    await advanceTime(20 * DAY_MS)
+    await recordNotApplied(billing, jobRef)
+    fakeApi.faults.add(loseResponse())
     await settled(retryRejected(billing, jobRef))
-    receiver.faults.clear()
-    await pass(HOUR_MS)
+    fakeApi.faults.clear()
+    await advanceTime(HOUR_MS)
     expect(await settled(billing.recordUsage(usage, event))).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('stores nothing if already aborted, and only stops waiting if aborted later', async () => {
-    const { billing, another, receiver } = await refusedEverywhere()
+    const { billing, anotherClient, fakeApi } = await refusedEverywhere()
     const fired = retryRejected(billing, jobRef, { signal: AbortSignal.abort() })
     await expect(fired).rejects.toMatchObject({ code: 'ERR_DELIVERY_ABORTED', sentByThisCall: false })
-    expect(await viewsOf(billing)).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(1)
 
-    receiver.faults.add(delay(10_000))
+    fakeApi.faults.add(delay(10_000))
     const leaving = new AbortController()
     const left = retryRejected(billing, jobRef, { signal: leaving.signal })
     left.catch(() => {})
-    await pass(1000)
+    await advanceTime(1000)
     leaving.abort()
     await expect(left).rejects.toMatchObject({ code: 'ERR_DELIVERY_ABORTED', sentByThisCall: true })
-    await pass(HOUR_MS)
-    await settled(another().resume())
+    await advanceTime(HOUR_MS)
+    await settled(anotherClient().resume())
     expect(await billing.find(jobRef)).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('returns unknown at the deadline, and keeps delivering', async () => {
-    const { billing, receiver } = await refusedEverywhere()
-    receiver.faults.add(delay(10_000))
+    const { billing, fakeApi } = await refusedEverywhere()
+    fakeApi.faults.add(delay(10_000))
     const outcome = await settled(retryRejected(billing, jobRef, { deadlineMs: 1000 }))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'in-flight' })
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await billing.find(jobRef)).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('defers the retry if the credentials belong to another scope', async () => {
-    const { billing, another, receiver } = await refusedEverywhere()
+    const { billing, anotherClient, fakeApi } = await refusedEverywhere()
     const credentials = () => ({ scope: 'org_7/test', headers: {} })
-    const other = another({ credentials })
+    const other = anotherClient({ credentials })
     expect(await settled(retryRejected(other, jobRef))).toMatchObject({
       status: 'deferred',
       reason: 'other-login',
       revision: 2,
     })
-    expect(receiver.ledger.effects).toHaveLength(0)
+    expect(fakeApi.ledger.effects).toHaveLength(0)
     expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
   })
 
   test('throws after close()', async () => {
-    const { billing, another } = await refusedEverywhere()
+    const { billing, anotherClient } = await refusedEverywhere()
     await settled(billing.close())
     await expect(retryRejected(billing, jobRef)).rejects.toMatchObject({ code: 'ERR_CLIENT_CLOSED' })
-    expect(await viewsOf(another())).toHaveLength(1)
+    expect(await listAllEntries(anotherClient())).toHaveLength(1)
   })
 
   test('rejects an unknown option', async () => {
@@ -515,16 +517,16 @@ describe('retryRejected()', () => {
   test.each(['contradicted', 'decided'])(
     'sends nothing if an earlier revision turns out to be paid: %s',
     async (until) => {
-      const { billing, receiver } = setUp()
+      const { billing, fakeApi } = setUp()
       await settled(billing.charge(declined, order))
       await settled(billing.charge(declined, second))
       const one = { ...ref, revision: 1 }
       await settled(recordEvidence(billing, one, { source: 'webhook', found: 'applied', receipt }))
       if (until === 'decided') await settled(recordEvidence(billing, one, { ...decision, found: 'applied', receipt }))
-      const { length } = receiver.ledger.requests
+      const { length } = fakeApi.ledger.requests
       await settled(retryRejected(billing, ref).catch((thrown: unknown) => thrown))
-      expect(receiver.ledger.requests).toHaveLength(length)
-      expect(await viewsOf(billing)).toHaveLength(2)
+      expect(fakeApi.ledger.requests).toHaveLength(length)
+      expect(await listAllEntries(billing)).toHaveLength(2)
     },
   )
 })

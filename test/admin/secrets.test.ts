@@ -43,7 +43,7 @@ const FIELDS = [
 test('leaks no secrets or personal data into events, spans or metrics', async () => {
   const events: BillingEvent[] = []
   const seen = createTelemetry()
-  const { receiver } = await runEventScenario((billing) => {
+  const { fakeApi } = await runEventScenario((billing) => {
     billing.subscribe((event) => events.push(event))
     instrument(billing, seen)
   })
@@ -57,7 +57,7 @@ test('leaks no secrets or personal data into events, spans or metrics', async ()
   const told = { events, spans, metrics: await seen.metrics() }
 
   // Confirm that the secrets were really sent. The ledger masks the credential as `[withheld]`.
-  const sent = JSON.stringify(receiver.ledger.requests)
+  const sent = JSON.stringify(fakeApi.ledger.requests)
   for (const secret of ['[withheld]', 'cus_secret', 'description-secret', 'metadata-secret', 'meter-secret', '4711']) {
     expect(sent).toContain(secret)
   }

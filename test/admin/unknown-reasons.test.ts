@@ -10,7 +10,16 @@ import { loseResponse, savedFailure, slowConflict, status, wrongReceipt } from '
 import type { Fault } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { expectIdenticalRequests, MAX_LEASE_MS, startCrashableClient } from '../core/delivery/fault-injection.ts'
-import { coffee, pass, quiet, SCOPE, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import {
+  coffee,
+  advanceTime,
+  flushPending,
+  SCOPE,
+  settled,
+  setUp,
+  listAllEntries,
+  virtualTime,
+} from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()
@@ -30,23 +39,23 @@ function expectUnknown(outcome: Outcome | undefined, delivery: 'continues' | 'en
 }
 
 /** Asserts that a new call, `resume()`, `start()` and the next revision all send nothing. */
-async function expectNothingMoreIsSent({ billing, another, receiver }: World): Promise<void> {
-  const { length } = receiver.ledger.requests
+async function expectNothingMoreIsSent({ billing, anotherClient, fakeApi }: World): Promise<void> {
+  const { length } = fakeApi.ledger.requests
   const reason = (await billing.find(ref))?.status
   expect((await settled(billing.charge(coffee, order))).status).toBe(reason)
-  await settled(another().resume())
-  const stop = another().start()
-  await pass(2 * HOUR_MS)
+  await settled(anotherClient().resume())
+  const stop = anotherClient().start()
+  await advanceTime(2 * HOUR_MS)
   stop()
-  await expect(settled(another().charge(coffee, second))).rejects.toBeInstanceOf(RevisionRefusedError)
-  expect(receiver.ledger.requests).toHaveLength(length)
+  await expect(settled(anotherClient().charge(coffee, second))).rejects.toBeInstanceOf(RevisionRefusedError)
+  expect(fakeApi.ledger.requests).toHaveLength(length)
 }
 
 /** Sets up a charge that took effect but lost its response, and whose retries all hit `fault`. */
 async function madeThen(fault: Fault): Promise<World & { outcome: Outcome }> {
-  const world = setUp({ receiver: { faults: [loseResponse({ attempt: 1 }), fault] } })
+  const world = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 }), fault] } })
   const outcome = await settled(world.billing.charge(coffee, order))
-  expect(world.receiver.ledger.effects).toHaveLength(1)
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
   return { ...world, outcome }
 }
 
@@ -55,86 +64,88 @@ const later = { when: (request: { readonly attempt: number }) => request.attempt
 /** A gateway error after the charge took effect proves nothing, so the entry must stay unknown. */
 async function expectStaysOpen(reason: SendingReason, fault: Fault): Promise<void> {
   const world = await madeThen(fault)
-  const { billing, another, receiver, outcome } = world
+  const { billing, anotherClient, fakeApi, outcome } = world
   expectUnknown(outcome, 'continues', reason)
   await expect(settled(billing.charge(coffee, second))).rejects.toMatchObject({ reason: 'earlier-revision-open' })
   await expect(settled(billing.cancel(ref))).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
 
   // Background retries continue until the key expires, and the outcome is still unknown.
-  const stop = another().start()
-  await pass(HOUR_MS / 2)
+  const stop = anotherClient().start()
+  await advanceTime(HOUR_MS / 2)
   // Skip the middle of the day, in which the same retries would only repeat.
   vi.setSystemTime(Date.now() + 22 * HOUR_MS)
-  await pass(1.5 * HOUR_MS)
+  await advanceTime(1.5 * HOUR_MS)
   expectUnknown(await billing.find(ref), 'ended', 'window-over')
   stop()
-  receiver.faults.clear()
+  fakeApi.faults.clear()
   await expectNothingMoreIsSent(world)
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 }
 
 /** Once the fault clears, `resume()` must get the receipt of the original charge. */
 async function expectSettles(fault: Fault): Promise<void> {
-  const { another, receiver } = await madeThen(fault)
-  await pass(HOUR_MS)
-  receiver.faults.clear()
-  expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  const { anotherClient, fakeApi } = await madeThen(fault)
+  await advanceTime(HOUR_MS)
+  fakeApi.faults.clear()
+  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 }
 
 async function heldAfterLostReply(reason: SendingReason, next: () => Credentials): Promise<void> {
   let asked = 0
-  const { billing, receiver, another } = setUp({
+  const { billing, fakeApi, anotherClient } = setUp({
     client: {
       credentials: () => {
         asked += 1
         return asked === 1 ? { scope: SCOPE, headers: {} } : next()
       },
     },
-    receiver: { faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   expectUnknown(await settled(billing.charge(coffee, order)), 'continues', reason)
-  expect(receiver.ledger.requests).toHaveLength(1)
-  await pass(MAX_LEASE_MS)
-  expect(await settled(another({ credentials: {} }).resume())).toMatchObject({ succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
+  await advanceTime(MAX_LEASE_MS)
+  expect(await settled(anotherClient({ credentials: {} }).resume())).toMatchObject({ succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 }
 
 const continues: Readonly<Record<SendingReason, () => Promise<void>>> = {
   async 'in-flight'() {
-    const { billing, another, receiver } = setUp({ receiver: { latencyMs: 20_000 } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 20_000 } })
     const call = billing.charge(coffee, { ...order, deadlineMs: 1000 })
-    await pass(500)
-    expectUnknown(await another().find(ref), 'continues', 'in-flight')
+    await advanceTime(500)
+    expectUnknown(await anotherClient().find(ref), 'continues', 'in-flight')
     expectUnknown(await settled(call), 'continues', 'in-flight')
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(await billing.find(ref)).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 
   async 'no-clear-reply'() {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: [1, 2, 3, 4, 5] })] } })
+    const { billing, anotherClient, fakeApi } = setUp({
+      fakeApi: { faults: [loseResponse({ attempt: [1, 2, 3, 4, 5] })] },
+    })
     expectUnknown(await settled(billing.charge(coffee, order)), 'continues', 'no-clear-reply')
-    expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   },
 
   // The server keeps responding with 409, although the charge took effect.
   async busy() {
-    const world = setUp({ receiver: { faults: [slowConflict({ ms: 365 * DAY_MS })] } })
-    const { billing, receiver } = world
+    const world = setUp({ fakeApi: { faults: [slowConflict({ ms: 365 * DAY_MS })] } })
+    const { billing, fakeApi } = world
     expectUnknown(await settled(billing.charge(coffee, order)), 'continues', 'busy')
     const stop = billing.start()
-    await pass(24 * HOUR_MS)
+    await advanceTime(24 * HOUR_MS)
     stop()
     expectUnknown(await billing.find(ref), 'ended', 'window-over')
-    const times = receiver.ledger.requests.map((request) => request.atMs)
+    const times = fakeApi.ledger.requests.map((request) => request.atMs)
     expect(Math.max(...times) - Math.min(...times)).toBeLessThan(23 * HOUR_MS)
     await expectNothingMoreIsSent(world)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   },
 
   async 'refused-unproven'() {
@@ -169,16 +180,16 @@ const continues: Readonly<Record<SendingReason, () => Promise<void>>> = {
   },
 
   async offline() {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const call = billing.charge(coffee, { ...order, deadlineMs: 20_000 })
-    await quiet()
+    await flushPending()
     vi.stubGlobal('navigator', { onLine: false })
     expectUnknown(await settled(call), 'continues', 'offline')
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     vi.stubGlobal('navigator', { onLine: true })
-    await pass(MAX_LEASE_MS)
-    expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    await advanceTime(MAX_LEASE_MS)
+    expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 
   async 'other-login'() {
@@ -193,53 +204,53 @@ const continues: Readonly<Record<SendingReason, () => Promise<void>>> = {
 
   // The event predates the journal, so an earlier journal may already have sent it.
   async 'not-yet-tried'() {
-    const { receiver, journal, another } = setUp()
+    const { fakeApi, journal, anotherClient } = setUp()
     const event = { ...order, eventAtMs: Date.now() - HOUR_MS }
-    const dying = startCrashableClient({ receiver, journal }, {}, { at: 'insert', call: 1, side: 'after' })
+    const dying = startCrashableClient({ fakeApi, journal }, {}, { at: 'insert', call: 1, side: 'after' })
     void dying.billing.charge(coffee, { ...event, background: true })
-    await pass(1000)
-    expectUnknown(await another().find(ref), 'continues', 'not-yet-tried')
-    await expect(settled(another().cancel(ref))).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
-    expect(receiver.ledger.requests).toHaveLength(0)
-    expect(await settled(another().charge(coffee, event))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    await advanceTime(1000)
+    expectUnknown(await anotherClient().find(ref), 'continues', 'not-yet-tried')
+    await expect(settled(anotherClient().cancel(ref))).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
+    expect(fakeApi.ledger.requests).toHaveLength(0)
+    expect(await settled(anotherClient().charge(coffee, event))).toMatchObject({ status: 'succeeded' })
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 }
 
 const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>>> = {
   async 'window-over'() {
-    const world = setUp({ receiver: { faults: [loseResponse()] } })
+    const world = setUp({ fakeApi: { faults: [loseResponse()] } })
     await settled(world.billing.charge(coffee, order))
-    await pass(9 * DAY_MS)
-    world.receiver.faults.clear()
-    expect(await settled(world.another().resume())).toMatchObject({ total: 1, unknown: 1 })
+    await advanceTime(9 * DAY_MS)
+    world.fakeApi.faults.clear()
+    expect(await settled(world.anotherClient().resume())).toMatchObject({ total: 1, unknown: 1 })
     expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'window-over')
     await expectNothingMoreIsSent(world)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   },
 
   // The server keeps responding with 422, although the charge took effect.
   async 'keeps-failing'() {
     const world = setUp({
-      receiver: {
+      fakeApi: {
         faults: [loseResponse({ attempt: 1 }), status(422, { ...later, body: { message: 'Unknown customer' } })],
       },
       client: { dialect: standard({ keyRetentionMs: 30 * DAY_MS }) },
     })
     await settled(world.billing.charge(coffee, order))
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'keeps-failing')
     await expectNothingMoreIsSent(world)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   },
 
   async 'recorded-failure'() {
     for (const afterEffect of [true, false]) {
-      const world = setUp({ receiver: { faults: [savedFailure(500, { afterEffect })] } })
+      const world = setUp({ fakeApi: { faults: [savedFailure(500, { afterEffect })] } })
       expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'recorded-failure')
-      expect(world.receiver.ledger.requests).toHaveLength(2)
+      expect(world.fakeApi.ledger.requests).toHaveLength(2)
       await expectNothingMoreIsSent(world)
-      expect(world.receiver.ledger.effects).toHaveLength(afterEffect ? 1 : 0)
+      expect(world.fakeApi.ledger.effects).toHaveLength(afterEffect ? 1 : 0)
     }
   },
 
@@ -247,53 +258,55 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
     const first = setUp()
     await settled(first.billing.charge(coffee, order))
     const journal = memoryJournal()
-    const elsewhere = first.another({ journal })
+    const elsewhere = first.anotherClient({ journal })
     const outcome = await settled(elsewhere.charge({ ...coffee, amount: 451 }, order))
     expectUnknown(outcome, 'ended', 'key-conflict')
     await expect(settled(elsewhere.charge(coffee, order))).rejects.toMatchObject({ fields: ['amount'] })
     await expect(settled(elsewhere.charge(coffee, second))).rejects.toMatchObject({ reason: 'earlier-revision-open' })
-    expect(first.receiver.ledger.effects).toHaveLength(1)
+    expect(first.fakeApi.ledger.effects).toHaveLength(1)
   },
 
   // The charge took effect, and a retry gets only "already exists", without a receipt.
   async 'already-exists'() {
     for (const code of [400, 409]) {
       const exists = status(code, { attempt: 2, body: { error: { code: 'already_exists' } } })
-      const world = setUp({ receiver: { faults: [loseResponse({ attempt: 1 }), exists] } })
+      const world = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 }), exists] } })
       expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'already-exists')
       await expectNothingMoreIsSent(world)
-      expect(world.receiver.ledger.effects).toHaveLength(1)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
     }
   },
 
   async 'receipt-differs'() {
     for (const fields of [{ amount: 1 }, { currency: 'usd' }, { customer: 'CUS_1' }]) {
-      const world = setUp({ receiver: { faults: [wrongReceipt({ fields })] } })
+      const world = setUp({ fakeApi: { faults: [wrongReceipt({ fields })] } })
       const outcome = await settled(world.billing.charge(coffee, order))
       expectUnknown(outcome, 'ended', 'receipt-differs')
       expect(outcome).toMatchObject({ receipt: { id: 'ch_000001', reply: fields } })
       await expectNothingMoreIsSent(world)
-      expect(world.receiver.ledger.effects).toHaveLength(1)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
     }
   },
 
   async 'dialect-missing'() {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: [1, 2, 3, 4, 5] })] } })
+    const { billing, anotherClient, fakeApi } = setUp({
+      fakeApi: { faults: [loseResponse({ attempt: [1, 2, 3, 4, 5] })] },
+    })
     await settled(billing.charge(coffee, order))
     const newer = { ...standard(), version: 2 }
-    await pass(MAX_LEASE_MS)
-    const world = { client: another({ dialect: newer }), sent: receiver.ledger.requests.length }
+    await advanceTime(MAX_LEASE_MS)
+    const world = { client: anotherClient({ dialect: newer }), sent: fakeApi.ledger.requests.length }
     expectUnknown(await settled(world.client.charge(coffee, order)), 'ended', 'dialect-missing')
-    expect(receiver.ledger.requests).toHaveLength(world.sent)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(world.sent)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
 
     // If the old dialect is listed too, the entry can be delivered.
-    receiver.faults.add(loseResponse({ attempt: [1, 2, 3, 4, 5] }))
+    fakeApi.faults.add(loseResponse({ attempt: [1, 2, 3, 4, 5] }))
     await settled(billing.charge(coffee, { operationId: 'order-2' }))
-    await pass(MAX_LEASE_MS)
-    const both = another({ dialect: [newer, standard()] })
+    await advanceTime(MAX_LEASE_MS)
+    const both = anotherClient({ dialect: [newer, standard()] })
     expect(await settled(both.charge(coffee, { operationId: 'order-2' }))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   },
 
   async 'may-predate-journal'() {
@@ -301,25 +314,25 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
     const event = { ...order, eventAtMs: Date.now() - 9 * DAY_MS }
     expectUnknown(await settled(world.billing.charge(coffee, event)), 'ended', 'may-predate-journal')
     await expectNothingMoreIsSent(world)
-    expect(world.receiver.ledger.requests).toHaveLength(0)
+    expect(world.fakeApi.ledger.requests).toHaveLength(0)
   },
 
   async 'takes-no-key'() {
     const world = setUp({
       client: { dialect: standard({ withoutKey: ['charge'] }) },
-      receiver: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse({ request: 1 })] },
+      fakeApi: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse({ request: 1 })] },
     })
     expectUnknown(await settled(world.billing.charge(coffee, order)), 'ended', 'takes-no-key')
-    expect(world.receiver.ledger.requests).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(1)
     await expectNothingMoreIsSent(world)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   },
 
   async superseded() {
     const world = setUp()
-    const { billing, receiver } = world
+    const { billing, fakeApi } = world
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
-    receiver.faults.add(loseResponse())
+    fakeApi.faults.add(loseResponse())
     await settled(billing.charge(coffee, second))
     const receipt = { id: 'ch_9', amount: coffee.amount, currency: coffee.currency }
     const first = { ...ref, revision: 1 }
@@ -327,25 +340,25 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
     await settled(
       recordEvidence(billing, first, { source: 'decision', by: 'Ada', why: 'paid', found: 'applied', receipt }),
     )
-    receiver.faults.clear()
-    const { length } = receiver.ledger.requests
-    await pass(600_000)
-    expect(await settled(world.another().resume())).toMatchObject({ total: 1, unknown: 1 })
+    fakeApi.faults.clear()
+    const { length } = fakeApi.ledger.requests
+    await advanceTime(600_000)
+    expect(await settled(world.anotherClient().resume())).toMatchObject({ total: 1, unknown: 1 })
     expectUnknown(await billing.find({ ...ref, revision: 2 }), 'ended', 'superseded')
     // A call without a revision returns the successful one.
     expect(await settled(billing.charge(coffee, { operationId: order.operationId }))).toMatchObject({ revision: 1 })
-    expect(receiver.ledger.requests).toHaveLength(length)
+    expect(fakeApi.ledger.requests).toHaveLength(length)
   },
 
   async contradicted() {
     const world = setUp()
-    const { billing, receiver } = world
+    const { billing, fakeApi } = world
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
     const receipt = { id: 'ch_9', amount: coffee.amount, currency: coffee.currency }
     const outcome = await settled(recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt }))
     expectUnknown(outcome, 'ended', 'contradicted')
     expectUnknown(await settled(billing.charge(coffee, second)), 'ended', 'contradicted')
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   },
 }
 
@@ -370,21 +383,21 @@ describe('key expiry after a lost response', () => {
 
   /** Resumes the entry in a new client. `sent` is the number of requests that this caused. */
   async function resumedAt(ageMs: number, windowMarginMs?: number): Promise<{ sent: number; outcome?: Outcome }> {
-    const { billing, receiver, journal, another } = setUp({
+    const { billing, fakeApi, journal, anotherClient } = setUp({
       client: { dialect: standard({ windowMarginMs }) },
-      receiver: { faults: [loseResponse()] },
+      fakeApi: { faults: [loseResponse()] },
     })
     const namedAtMs = Date.now()
     await settled(billing.charge(coffee, order))
-    await pass(namedAtMs + ageMs - Date.now())
-    receiver.faults.clear()
-    const { length } = receiver.ledger.requests
-    const next = another({ journal, dialect: standard({ windowMarginMs }) })
+    await advanceTime(namedAtMs + ageMs - Date.now())
+    fakeApi.faults.clear()
+    const { length } = fakeApi.ledger.requests
+    const next = anotherClient({ journal, dialect: standard({ windowMarginMs }) })
     await settled(next.resume())
     const outcome = await next.find(ref)
     // A resend after the server has forgotten the key would show up as a second effect.
-    expect(receiver.ledger.effects).toHaveLength(1)
-    return { sent: receiver.ledger.requests.length - length, ...(outcome ? { outcome } : {}) }
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    return { sent: fakeApi.ledger.requests.length - length, ...(outcome ? { outcome } : {}) }
   }
 
   test.each(ages)('resends only if the key has an hour left: key age %s', async (age, ageMs) => {
@@ -406,19 +419,19 @@ describe('key expiry after a lost response', () => {
   )
 
   test('resume() resends only the entries whose keys have not expired', async () => {
-    const { billing, receiver, another } = setUp({ receiver: { faults: [loseResponse()] } })
+    const { billing, fakeApi, anotherClient } = setUp({ fakeApi: { faults: [loseResponse()] } })
     const endMs = Date.now() + 10 * DAY_MS
     for (const [age, ageMs] of ages.toReversed()) {
-      await pass(endMs - ageMs - Date.now())
+      await advanceTime(endMs - ageMs - Date.now())
       await settled(billing.charge(coffee, { operationId: age, deadlineMs: 1 }))
     }
-    await pass(endMs - Date.now())
-    receiver.faults.clear()
-    const { length } = receiver.ledger.requests
-    expect(await settled(another().resume())).toMatchObject({ total: 4, succeeded: 1, unknown: 3 })
-    expect(receiver.ledger.requests).toHaveLength(length + 1)
-    expect(receiver.ledger.effects).toHaveLength(4)
-    expect((await viewsOf(billing, { states: ['unknown'] })).map((view) => view.operationId)).toEqual([
+    await advanceTime(endMs - Date.now())
+    fakeApi.faults.clear()
+    const { length } = fakeApi.ledger.requests
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 4, succeeded: 1, unknown: 3 })
+    expect(fakeApi.ledger.requests).toHaveLength(length + 1)
+    expect(fakeApi.ledger.effects).toHaveLength(4)
+    expect((await listAllEntries(billing, { states: ['unknown'] })).map((view) => view.operationId)).toEqual([
       '9 days',
       '24 h 10',
       '23 h 50',
@@ -426,47 +439,47 @@ describe('key expiry after a lost response', () => {
   })
 
   test('treats the key as expired if the clock goes back by more than the margin', async () => {
-    const { billing, receiver, another } = setUp({ receiver: { faults: [loseResponse()] } })
+    const { billing, fakeApi, anotherClient } = setUp({ fakeApi: { faults: [loseResponse()] } })
     await settled(billing.charge(coffee, order))
-    receiver.faults.clear()
-    const { length } = receiver.ledger.requests
+    fakeApi.faults.clear()
+    const { length } = fakeApi.ledger.requests
     vi.setSystemTime(Date.now() - 2 * HOUR_MS)
-    await settled(another().resume())
-    expectUnknown(await another().find(ref), 'ended', 'window-over')
-    expect(receiver.ledger.requests).toHaveLength(length)
+    await settled(anotherClient().resume())
+    expectUnknown(await anotherClient().find(ref), 'ended', 'window-over')
+    expect(fakeApi.ledger.requests).toHaveLength(length)
   })
 
   test('counts the key expiry of a usage record from occurredAt', async () => {
-    const { billing, receiver } = setUp()
-    await pass(2 * DAY_MS)
+    const { billing, fakeApi } = setUp()
+    await advanceTime(2 * DAY_MS)
     const occurredAt = new Date(Date.now() - 23 * HOUR_MS)
     const outcome = await settled(
       billing.recordUsage({ meter: 'm', quantity: 1, occurredAt }, { operationId: 'job-1' }),
     )
     expectUnknown(outcome, 'ended', 'window-over')
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('counts key expiry from the earlier of eventAtMs and occurredAt, and never from a future time', async () => {
     const { billing } = setUp()
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     const nowMs = Date.now()
     const usage = { meter: 'm', quantity: 1, occurredAt: new Date(nowMs) }
     await billing.recordUsage(usage, { operationId: 'job-1', eventAtMs: nowMs - HOUR_MS, background: true })
     await billing.consumeCredits({ amount: 1 }, { operationId: 'job-2', eventAtMs: nowMs + HOUR_MS, background: true })
-    const ends = (await viewsOf(billing)).map(({ windowEndsAtMs }) => windowEndsAtMs)
+    const ends = (await listAllEntries(billing)).map(({ windowEndsAtMs }) => windowEndsAtMs)
     expect(ends).toEqual([nowMs + 22 * HOUR_MS, nowMs + 23 * HOUR_MS])
   })
 })
 
 test('lists each unknown entry with its reason', async () => {
-  const { billing, receiver } = setUp()
-  receiver.faults.add(savedFailure(500, { times: 1 }))
+  const { billing, fakeApi } = setUp()
+  fakeApi.faults.add(savedFailure(500, { times: 1 }))
   await settled(billing.charge(coffee, order))
-  receiver.faults.clear()
-  receiver.faults.add(wrongReceipt({ fields: { amount: 1 } }))
+  fakeApi.faults.clear()
+  fakeApi.faults.add(wrongReceipt({ fields: { amount: 1 } }))
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
-  const views = await viewsOf(billing satisfies BillingClient, { states: ['unknown'] })
+  const views = await listAllEntries(billing satisfies BillingClient, { states: ['unknown'] })
   expect(views.map(({ outcome }) => 'reason' in outcome && outcome.reason)).toEqual([
     'recorded-failure',
     'receipt-differs',

@@ -7,7 +7,7 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { openShop as openStripeShop } from '../addons/stripe/shop.ts'
 import { fakeBrowser } from '../browser/checkout-page.ts'
 import { DIGITS, MONGOOSE_VALUES } from '../support/object-ids.ts'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 import { createTry, openShop, summarize } from './checkout/shop.ts'
 
 virtualTime()
@@ -31,11 +31,11 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
     expect(await callAll(given, id, NEAR_1999)).toEqual(await callAll(plain, DIGITS, 1999))
 
     await callAll(given, DIGITS, 1999)
-    expect(given.receiver.ledger.requests).toHaveLength(3)
+    expect(given.fakeApi.ledger.requests).toHaveLength(3)
   })
 
   test('refs, listings and evidence find the operation', async () => {
-    const { billing } = setUp({ receiver: { paymentMethods: { pm_card: { status: 'processing' } } } })
+    const { billing } = setUp({ fakeApi: { paymentMethods: { pm_card: { status: 'processing' } } } })
     const ref = { kind: 'charge', operationId: id }
     await settled(billing.charge({ ...coffee, amount: 1999 }, { operationId: DIGITS }))
 
@@ -44,32 +44,32 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
 
     const receipt = { ...price, id: found.receipt.id, customer: 'cus_1' }
     await settled(recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt }))
-    expect(await viewsOf(billing, { operationId: id, contradicted: false })).toMatchObject([
+    expect(await listAllEntries(billing, { operationId: id, contradicted: false })).toMatchObject([
       { operationId: DIGITS, outcome: { status: 'succeeded', receipt: { amount: 1999 } } },
     ])
   })
 
   test('rejects a whole document', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const options = { operationId: id }
 
     await expect(billing.charge(coffee, { operationId: document })).rejects.toMatchObject({ field: 'operationId' })
     await expect(billing.charge({ ...coffee, customer: document }, options)).rejects.toMatchObject({
       field: 'customer',
     })
-    await expect(viewsOf(billing, { operationId: document })).rejects.toMatchObject({ field: 'operationId' })
-    expect(receiver.ledger.requests).toEqual([])
+    await expect(listAllEntries(billing, { operationId: document })).rejects.toMatchObject({ field: 'operationId' })
+    expect(fakeApi.ledger.requests).toEqual([])
   })
 
   test('does not round quantities, metadata or custom writes', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const data = { amount: NEAR_1999, till: id }
     const json = `{"amount":1998.9999999999998,"till":"${DIGITS}"}`
 
     await settled(billing.recordUsage({ meter: 'm', quantity: '1.0000001', metadata: data }, { operationId: id }))
     await settled(billing.write(jsonWrite({ kind: 'sale', path: 'sales', subject: 'till' }), data, { operationId: id }))
 
-    expect(receiver.ledger.requests.map(({ body }) => body)).toEqual([
+    expect(fakeApi.ledger.requests.map(({ body }) => body)).toEqual([
       `{"metadata":${json},"meter":"m","quantity":"1.0000001"}`,
       json,
     ])
@@ -78,7 +78,7 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
   })
 
   test('a meter bills the customer', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const counter = meter(billing, 'm', { customer: id, id })
 
     await settled(counter.add(2))
@@ -86,7 +86,7 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
     await settled(counter.flush())
     await settled(billing.resume())
 
-    expect(receiver.ledger.requests).toMatchObject([{ body: `{"customer":"${DIGITS}","meter":"m","quantity":5}` }])
+    expect(fakeApi.ledger.requests).toMatchObject([{ body: `{"customer":"${DIGITS}","meter":"m","quantity":5}` }])
   })
 
   test('Stripe charges and refunds once, and is not sent the ObjectIds of an order row', async () => {
@@ -127,7 +127,7 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
       const fetch: typeof globalThis.fetch = (url, init) => routes.handle(new Request(url, init))
       const store = createPaymentStore({ url: '/billing', order: id, journal: memoryJournal(), fetch })
       onTestFinished(store.subscribe(() => {}))
-      await pass(100)
+      await advanceTime(100)
 
       expect(await settled(store.pay({ ...price, paymentMethod: 'ok' }))).toMatchObject({ status: 'paid' })
       expect(await settled(routes.refresh(id))).toMatchObject({ status: 'succeeded' })
@@ -138,10 +138,10 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
       const { billing } = setUp()
       const store = createOperationStore(billing, 'charge', { operationId: id })
       onTestFinished(store.subscribe(() => {}))
-      await pass(100)
+      await advanceTime(100)
 
       await settled(billing.charge(coffee, { operationId: DIGITS }))
-      await pass(100)
+      await advanceTime(100)
       expect(store.getState()).toMatchObject({ outcome: { status: 'succeeded' } })
     })
   })

@@ -6,7 +6,7 @@ import { createPaymentStore } from 'billonce/browser'
 import type { PaymentOptions, PaymentState, PaymentStore } from 'billonce/browser'
 import { chairs, order } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
-import { quiet, settled } from '../support/world.ts'
+import { flushPending, settled } from '../support/world.ts'
 
 /** Decides what happens to a request. `forward` passes it to the backend. */
 export type Network = (request: Request, forward: () => Promise<Response>) => Promise<Response>
@@ -51,7 +51,7 @@ export function fakeBrowser(): void {
   })
   afterEach(async () => {
     for (const tab of tabs.splice(0)) tab.close()
-    await quiet()
+    await flushPending()
     vi.unstubAllGlobals()
     vi.restoreAllMocks()
   })

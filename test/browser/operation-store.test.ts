@@ -10,7 +10,7 @@ import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { getOperationStore, OperationQuery } from '../../src/browser/operation-store.ts'
 import type { OperationState, ListQuery, OperationIdentity } from '../../src/browser/operation-store.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
-import { coffee, pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -59,81 +59,81 @@ const statusOf = (state: OperationState): string | undefined => ('outcome' in st
 
 describe('changes from another tab', () => {
   test('shows within 2 seconds that another tab has settled the operation', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
-    await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('unknown')
 
-    await settled(another().resume())
-    await pass(1900)
+    await settled(anotherClient().resume())
+    await advanceTime(1900)
     expect(statusOf(operation.state)).toBe('unknown')
-    await pass(200)
+    await advanceTime(200)
     expect(statusOf(operation.state)).toBe('succeeded')
   })
 
   test('shows a new operation when the window regains focus', async () => {
-    const { billing, another } = setUp()
+    const { billing, anotherClient } = setUp()
     const { operation } = shown(billing)
-    await quiet()
-    await settled(another().charge(coffee, order))
-    await pass(10_000)
+    await flushPending()
+    await settled(anotherClient().charge(coffee, order))
+    await advanceTime(10_000)
     expect(operation.state).toEqual({ phase: 'idle', isReading: false })
     page.defaultView.dispatchEvent(new Event('focus'))
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('succeeded')
   })
 
   test('stops polling while the page is hidden, and refreshes when it becomes visible', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
-    await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
-    await quiet()
+    await flushPending()
     page.turn('hidden')
-    await settled(another().resume())
+    await settled(anotherClient().resume())
     const find = vi.spyOn(billing, 'find')
-    await pass(60_000)
+    await advanceTime(60_000)
     expect(find).not.toHaveBeenCalled()
     expect(vi.getTimerCount()).toBe(0)
 
     page.turn('visible')
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('succeeded')
   })
 
   test('shows a new operation when the page becomes visible', async () => {
-    const { billing, another } = setUp()
+    const { billing, anotherClient } = setUp()
     const { operation } = shown(billing)
-    await quiet()
+    await flushPending()
     expect(operation.state).toEqual({ phase: 'idle', isReading: false })
     page.turn('hidden')
-    await settled(another().charge(coffee, order))
+    await settled(anotherClient().charge(coffee, order))
     page.turn('visible')
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('succeeded')
   })
 
   test('does not poll when the operation is settled or no component is mounted', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
-    await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { unmount } = shown(billing)
-    await quiet()
+    await flushPending()
     expect(vi.getTimerCount()).toBe(1)
     unmount()
     expect(vi.getTimerCount()).toBe(0)
 
-    await settled(another().resume())
+    await settled(anotherClient().resume())
     shown(billing)
-    await quiet()
+    await flushPending()
     expect(vi.getTimerCount()).toBe(0)
   })
 })
 
 describe('operation state', () => {
   test('discards a read that started before the last call finished', async () => {
-    const world = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+    const world = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const declined = { ...coffee, paymentMethod: 'pm_declined' }
-    await settled(world.another({ retry: { maxAttempts: 1 } }).charge(declined, order))
+    await settled(world.anotherClient({ retry: { maxAttempts: 1 } }).charge(declined, order))
     let release = (): void => {}
     let isSlow = false
     const journal = interceptJournal(world.journal, async (call, run) => {
@@ -146,17 +146,17 @@ describe('operation state', () => {
       }
       return result
     })
-    const billing = world.another({ journal })
+    const billing = world.anotherClient({ journal })
     const { operation, states, unmount } = shown(billing)
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('unknown')
     isSlow = true
     operation.refresh()
-    await quiet()
+    await flushPending()
     const result = await settled(operation.run(() => billing.charge(declined, order)))
     expect(statusOf(result)).toBe('rejected')
     release()
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('rejected')
     expect(states.map(statusOf)).toEqual(['unknown', 'unknown', 'rejected'])
     unmount()
@@ -168,13 +168,13 @@ describe('operation state', () => {
       if (call.method === 'replace') throw createJournalError()
       return await run()
     })
-    const billing = world.another({ journal })
+    const billing = world.anotherClient({ journal })
     const { operation } = shown(billing)
     const result = await settled(operation.run(() => billing.charge(coffee, order)))
     expect(result).toMatchObject({ phase: 'known', outcome: { status: 'succeeded' } })
     expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown' })
     page.turn('visible')
-    await quiet()
+    await flushPending()
     expect(statusOf(operation.state)).toBe('succeeded')
   })
 
@@ -183,19 +183,19 @@ describe('operation state', () => {
     vi.stubGlobal('navigator', { onLine: false })
     const { operation } = shown(billing)
     const running = operation.run(() => billing.charge(coffee, { ...order, deadlineMs: 10_000 }))
-    await quiet()
+    await flushPending()
     expect(operation.state).toMatchObject({ phase: 'working', outcome: { status: 'deferred', reason: 'offline' } })
     expect(await settled(running)).toMatchObject({ phase: 'known', outcome: { status: 'deferred', reason: 'offline' } })
   })
 
   test('keeps showing the error of a call until the outcome changes', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
-    await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
-    await quiet()
+    await flushPending()
     const result = await settled(operation.run(() => billing.charge(coffee, { ...order, revision: 2 })))
     expect(result).toMatchObject({ phase: 'error', error: { code: 'ERR_REVISION_REFUSED' } })
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(operation.state).toMatchObject({
       phase: 'error',
       error: { code: 'ERR_REVISION_REFUSED', sentByThisCall: false },
@@ -206,12 +206,12 @@ describe('operation state', () => {
   })
 
   test('still shows the error of a call to a component that mounts later', async () => {
-    const { billing, another } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
-    await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const operation = getOperationStore(billing).getOperation(nameOf('order-1'))
     await settled(operation.run(() => billing.charge(coffee, { ...order, revision: 2 })))
     const { unmount } = shown(billing)
-    await quiet()
+    await flushPending()
     expect(operation.state).toMatchObject({ phase: 'error', outcome: { status: 'unknown' } })
     unmount()
   })
@@ -223,15 +223,15 @@ describe('operation state', () => {
       if (isBroken) throw createJournalError()
       return await run()
     })
-    const billing = world.another({ journal })
+    const billing = world.anotherClient({ journal })
     const { operation } = shown(billing)
     const { list } = listed(billing)
-    await pass(100)
+    await advanceTime(100)
     expect(operation.state).toMatchObject({ phase: 'error', error: { code: 'ERR_JOURNAL_UNAVAILABLE' } })
     expect(list.state).toMatchObject({ phase: 'error', error: { code: 'ERR_JOURNAL_UNAVAILABLE' }, entries: [] })
     isBroken = false
     page.turn('visible')
-    await pass(100)
+    await advanceTime(100)
     expect(operation.state).toEqual({ phase: 'idle', isReading: false })
     expect(list.state).toEqual({ phase: 'known', entries: [] })
   })
@@ -260,20 +260,20 @@ describe('operation state', () => {
     for (const name of names) {
       const operation = new OperationQuery(getOperationStore(billing), name)
       getOperationStore(billing).mount(operation, () => {})
-      await quiet()
+      await flushPending()
       expect(operation.state).toMatchObject({ phase: 'error', error: { code: 'ERR_INVALID_INPUT', field: 'subject' } })
     }
     expect(find).not.toHaveBeenCalled()
   })
 
   test('shows a contradiction in an earlier revision', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const { operation } = shown(billing)
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
     const second = await settled(billing.charge(coffee, { ...order, revision: 2 }))
-    await quiet()
+    await flushPending()
     expect(operation.state).toMatchObject({ phase: 'known', outcome: { status: 'succeeded', key: second.key } })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     await settled(
       recordEvidence(
         billing,
@@ -281,7 +281,7 @@ describe('operation state', () => {
         { source: 'webhook', found: 'applied', receipt: { id: 'ch_late' } },
       ),
     )
-    await quiet()
+    await flushPending()
     expect(operation.state).toMatchObject({ phase: 'known', outcome: { status: 'unknown', reason: 'contradicted' } })
   })
 })
@@ -294,29 +294,29 @@ describe('list of open operations', () => {
       if (call.method === 'list') lists.push(Date.now())
       return await run()
     })
-    const billing = world.another({ journal, fetch: () => new Promise(() => {}) })
+    const billing = world.anotherClient({ journal, fetch: () => new Promise(() => {}) })
     const { list } = listed(billing)
-    await pass(100)
+    await advanceTime(100)
     expect(list.state).toEqual({ phase: 'known', entries: [] })
     lists.length = 0
     for (let number = 1; number <= 30; number += 1) {
       void billing.charge(coffee, { operationId: `order-${number}` })
-      await pass(1)
+      await advanceTime(1)
     }
-    await pass(1000)
+    await advanceTime(1000)
     expect(list.state.entries.map(({ operationId }) => operationId)).toHaveLength(30)
     expect(lists.length).toBeLessThanOrEqual(2)
   })
 
   test('keeps the same array while nothing changes', async () => {
-    const { billing, another, journal } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
-    await settled(another({ retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const { billing, anotherClient, journal } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { list } = listed(billing)
-    await pass(100)
+    await advanceTime(100)
     const { entries } = list.state
     expect(entries.map(({ state }: EntryView) => state)).toEqual(['sending'])
     const listing = vi.spyOn(journal, 'list')
-    await pass(20_000)
+    await advanceTime(20_000)
     expect(listing.mock.calls.length).toBeGreaterThan(5)
     expect(list.state.entries).toBe(entries)
   })
@@ -327,13 +327,13 @@ describe('after unmounting', () => {
     const { billing, journal } = setUp()
     const { unmount } = shown(billing)
     const { unmount: unlist } = listed(billing)
-    await pass(100)
+    await advanceTime(100)
     unmount()
     unlist()
     const find = vi.spyOn(billing, 'find')
     const entries = vi.spyOn(journal, 'list')
     await settled(billing.charge(coffee, order))
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(find).not.toHaveBeenCalled()
     expect(entries).not.toHaveBeenCalled()
   })
@@ -369,7 +369,7 @@ describe('after unmounting', () => {
     const running = getOperationStore(billing).getOperation(nameOf('running'))
     void running.run(() => new Promise(() => {}))
     for (let number = 1; number <= 300; number += 1) shown(billing, `order-${number}`).unmount()
-    await quiet()
+    await flushPending()
     expect(getOperationStore(billing).peekOperation(nameOf('shown'))).toBe(first)
     expect(getOperationStore(billing).peekOperation(nameOf('running'))).toBe(running)
     expect(getOperationStore(billing).peekOperation(nameOf('order-300'))).toBeDefined()

@@ -3,7 +3,7 @@ import { createOperationStore } from 'billonce/browser'
 import type { OpenOperationsFilter } from 'billonce/react'
 import { expect, test, vi } from 'vitest'
 import { getOperationStore } from '../../src/browser/operation-store.ts'
-import { coffee, pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 import { fakeBrowser } from './checkout-page.ts'
 
 virtualTime()
@@ -12,16 +12,16 @@ fakeBrowser()
 const order = { operationId: 'order-1' }
 
 test('an operation store calls its listener at once, and shares its state with other stores', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const phases: string[] = []
   const unsubscribe = createOperationStore(billing, 'charge', order).subscribe(({ phase }) => phases.push(phase))
   expect(phases).toEqual(['idle'])
-  await quiet()
+  await flushPending()
   const { start, getState } = createOperationStore(billing, 'charge', order)
   await settled(Promise.all([start(coffee), start(coffee)]))
   expect(getState()).toMatchObject({ phase: 'known', outcome: { status: 'succeeded' } })
   expect([...new Set(phases)]).toEqual(['idle', 'working', 'known'])
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   unsubscribe()
 })
 
@@ -33,7 +33,7 @@ test('a list can include rejected operations, and does not poll for them', async
   const filter: OpenOperationsFilter = { states: ['pending', 'rejected'] }
   const list = getOperationStore(billing).getList('with rejected', filter)
   getOperationStore(billing).mount(list, () => {})
-  await pass(100)
+  await advanceTime(100)
   expect([list.state.entries.length, vi.getTimerCount()]).toEqual([1, 0])
 })
 
@@ -43,6 +43,6 @@ test.each([
   [{ url: 5 }, undefined],
   [{}, undefined],
 ])('getActionUrl reads the next action %j', async (nextAction, url) => {
-  const { billing } = setUp({ receiver: { paymentMethods: { pm_card: { status: 'requires_action', nextAction } } } })
+  const { billing } = setUp({ fakeApi: { paymentMethods: { pm_card: { status: 'requires_action', nextAction } } } })
   expect(getActionUrl(await settled(billing.charge(coffee, order)))).toBe(url)
 })

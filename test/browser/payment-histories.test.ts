@@ -6,7 +6,7 @@ import { chairs, openShop, order } from '../addons/stripe/shop.ts'
 import { isLong } from '../support/length.ts'
 import { listSeeds, printReplayOnFailure } from '../support/replay.ts'
 import { seeded } from '../support/seeded.ts'
-import { quiet, virtualTime } from '../support/world.ts'
+import { flushPending, virtualTime } from '../support/world.ts'
 import { fakeBrowser, fireOnWindow, offline, online, openTab, setVisibility } from './checkout-page.ts'
 import type { Network, Tab } from './checkout-page.ts'
 
@@ -94,7 +94,7 @@ async function runHistory(seed: number): Promise<void> {
   ]
   const advance = async (ms: number): Promise<void> => {
     for (let leftMs = ms; leftMs >= 0; leftMs -= 1000) {
-      await quiet()
+      await flushPending()
       await vi.advanceTimersByTimeAsync(Math.min(leftMs, 1000))
     }
   }

@@ -16,7 +16,7 @@ import { cloneAndKeep } from '../support/clone.ts'
 import { chairs, openShop, order } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
-import { pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 import {
   fakeBrowser,
   fireOnWindow,
@@ -57,7 +57,7 @@ const failWith = (fault: 'timeout' | 'full'): Promise<never> =>
 
 async function load(shop: Shop, options?: Parameters<typeof openTab>[1]): Promise<Tab> {
   const tab = openTab(shop, options)
-  await pass(1000)
+  await advanceTime(1000)
   return tab
 }
 
@@ -70,7 +70,7 @@ async function abandonTry(shop: Shop, orderId: string = order.operationId): Prom
   const tab = await load(shop, { order: orderId })
   tab.network = () => new Promise(() => {})
   void tab.store.pay({ ...chairs, paymentMethod: VISA })
-  await quiet()
+  await flushPending()
   tab.close()
   // A closed tab's timers never fire.
   vi.clearAllTimers()
@@ -106,12 +106,12 @@ describe('paying', () => {
     const tab = await load(shop)
     const paymentMethod = vi.fn(() => sleep(5000).then(() => shop.stripe.token(VISA)))
     for (const afterMs of [0, 3000, 2100]) {
-      await pass(afterMs)
+      await advanceTime(afterMs)
       void tab.store.pay({ ...chairs, paymentMethod })
       expect(paymentMethod).toHaveBeenCalledOnce()
       expect(tab.state).toMatchObject({ status: 'paying', canPay: false })
     }
-    await pass(5000)
+    await advanceTime(5000)
     expect([tab.state.status, tab.count('POST')]).toEqual(['paid', 1])
   })
 
@@ -148,7 +148,7 @@ describe('paying', () => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
     const tab = await load(openShop())
     await settled(tab.store.pay({ ...chairs, paymentMethod: VISA, ...params }))
-    await quiet()
+    await flushPending()
     expect(tab.state).toMatchObject({ status: 'error', code: 'error', canPay: true })
     expect(String(log.mock.calls[0]?.[0])).toMatch(cause)
   })
@@ -168,7 +168,7 @@ describe('paying', () => {
     const tab = await load(shop)
     await tab.pay(NO_FUNDS)
     await (await load(shop)).pay('pm_card_chargeDeclinedExpiredCard')
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('expired-card')
   })
 
@@ -177,7 +177,7 @@ describe('paying', () => {
     const tab = await load(shop)
     await tab.pay(NO_FUNDS)
     await settled(tab.store.pay({ ...chairs, paymentMethod: 'ctoken_unknown' }))
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('new-card-needed')
   })
 
@@ -186,10 +186,10 @@ describe('paying', () => {
     shop.orders.set(order.operationId, { ...chairs, maxIntents: 1 })
     const tab = await load(shop)
     for (let tries = 0; tries < 20 && tab.state.canPay; tries += 1) await tab.pay(NO_FUNDS)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state).toMatchObject({ code: 'too-many-tries', canPay: false })
     shop.orders.set(order.operationId, { ...chairs, maxIntents: 2 })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect((await tab.pay(VISA)).status).toBe('paid')
   })
 
@@ -198,7 +198,7 @@ describe('paying', () => {
     const tab = await load(shop)
     shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
     await tab.pay(VISA)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state).toMatchObject({ status: 'refused', code: 'price-changed', canPay: true })
     await settled(tab.store.pay({ ...chairs, amount: 6000, paymentMethod: VISA }))
     expect(tab.state).toMatchObject({ status: 'paid', amount: 6000 })
@@ -210,9 +210,9 @@ describe('paying', () => {
     const tab = await load(shop)
     tab.network = loseResponse
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     tab.network = online
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect([...new Set(tab.codes.slice(2))]).toEqual(['preparing', 'paying', 'confirming', 'paid'])
     const keys = tab.requests.flatMap(({ headers }) => headers.get('idempotency-key') ?? [])
     expect([keys.length > 5, new Set(keys).size, shop.stripe.ledger.charges.length]).toEqual([true, 1, 1])
@@ -225,7 +225,7 @@ describe('paying', () => {
     const tab = await load(openShop(), { journal })
     const clickedAtMs = Date.now()
     expect([(await tab.pay(VISA)).status, Date.now() - clickedAtMs]).toEqual(['paid', 0])
-    await pass(5000)
+    await advanceTime(5000)
     expect(await journal.countOpen()).toEqual([])
   })
 
@@ -240,11 +240,11 @@ describe('paying', () => {
     vi.stubGlobal('navigator', { onLine: false })
     tab.network = offline
     await tab.pay(VISA)
-    await pass(2000)
+    await advanceTime(2000)
     expect(tab.state).toMatchObject({ status: 'checking', code: 'offline' })
     vi.stubGlobal('navigator', { onLine: true })
     tab.network = online
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(tab.state.status).toBe('paid')
   })
 
@@ -267,9 +267,9 @@ describe('retries', () => {
     const fail = respond({}, { status, headers })
     const tab = await load(openShop(), { network: onPost((...args) => (times.push(Date.now()), fail(...args))) })
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
-    await quiet()
+    await flushPending()
     await vi.advanceTimersByTimeAsync(1)
-    for (let step = 0; step < 100; step += 1) await quiet().then(() => vi.advanceTimersByTimeAsync(500))
+    for (let step = 0; step < 100; step += 1) await flushPending().then(() => vi.advanceTimersByTimeAsync(500))
     return times.slice(1).map((atMs, index) => atMs - times[index]!)
   }
 
@@ -303,7 +303,7 @@ describe('retries', () => {
     const tab = await load(openShop(), { network: onPost(respond({ id: 'order-1', status: 'succeeded' })) })
     expect((await tab.pay(VISA)).code).toBe('confirming')
     tab.network = online
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(tab.state.status).toBe('paid')
   })
 })
@@ -328,10 +328,10 @@ describe("a framework's or proxy's own error", () => {
       return loseResponse(request, forward)
     }
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
-    await pass(5000)
+    await advanceTime(5000)
     expect(tab.count('POST')).toBeGreaterThan(1)
     tab.network = online
-    await pass(15_000)
+    await advanceTime(15_000)
     // A code repeats when only `canPay` changes.
     expect([...new Set(tab.codes.slice(tab.codes.indexOf('paying')))]).toEqual(['paying', 'confirming', 'paid'])
     expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -341,7 +341,7 @@ describe("a framework's or proxy's own error", () => {
     vi.spyOn(console, 'error').mockImplementation(() => {})
     const tab = await load(openShop(), { network: onPost(respond({ error: 'Invalid token' }, { status: 422 })) })
     await tab.pay(VISA)
-    await pass(1000)
+    await advanceTime(1000)
     expect(tab.state).toMatchObject({ status: 'error', canPay: true })
   })
 
@@ -352,7 +352,7 @@ describe("a framework's or proxy's own error", () => {
     const tab = await load(openShop(), { network: onPost(respond(body, { status })) })
     await tab.pay(VISA)
     tab.network = online
-    await pass(15_000)
+    await advanceTime(15_000)
     expect(tab.state.status).toBe('paid')
   })
 })
@@ -376,7 +376,7 @@ describe('a journal shared with a backend() client', () => {
     const params = { ...chairs, paymentMethod: VISA, metadata: { try: key } }
     const options = { operationId: order.operationId, idempotencyKey: key }
     void createClient(journal, () => new Promise(() => {})).charge(params, options)
-    await quiet()
+    await flushPending()
     const [theirs] = await journal.history(name)
     expect(ours).toEqual({ ...theirs, fingerprint: {}, claim: { ...theirs?.claim, owner: expect.any(String) } })
   })
@@ -385,7 +385,7 @@ describe('a journal shared with a backend() client', () => {
     const [shop, journal, sent] = [openShop(), memoryJournal(), [] as Request[]]
     const client = createClient(journal, (request) => (sent.push(request), new Promise(() => {})))
     void client.charge({ ...chairs, paymentMethod: VISA }, { operationId: order.operationId })
-    await quiet()
+    await flushPending()
     const tab = await load(shop, { journal })
     const requests = [sent[0]!, tab.requests.find(({ method }) => method === 'POST')!]
     const [before, after] = await Promise.all(requests.map(async (one) => [[...one.headers], await one.text()]))
@@ -413,7 +413,7 @@ describe('messages', () => {
     await tab.pay(THREE_D_SECURE)
     answerBank(shop, tab, 'yes')
     shop.orders.set(order.operationId, { ...chairs, amount: 7000 })
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(tab.state.message).toBe('Thank you! €50.00 has been paid for this order.')
   })
 
@@ -463,7 +463,7 @@ describe('React Native', () => {
     await tab.pay(THREE_D_SECURE)
     answerBank(shop, tab, 'yes')
     wakeClients()
-    await quiet()
+    await flushPending()
     expect(tab.codes).toEqual(['checking', 'unpaid', 'preparing', 'paying', 'action-required', 'checking', 'paid'])
   })
 
@@ -476,12 +476,12 @@ describe('React Native', () => {
     const find = vi.spyOn(billing, 'find')
     const store = createOperationStore(billing, 'credits', { operationId: 'image:1' })
     onTestFinished(store.subscribe(() => {}))
-    await quiet()
+    await flushPending()
     expect(store.getState()).toEqual({ phase: 'idle', isReading: false })
     wakeClients()
     expect(find).toHaveBeenCalledTimes(2)
     await settled(billing.consumeCredits({ amount: 4 }, { operationId: 'image:1' }))
-    await quiet()
+    await flushPending()
     expect(store.getState()).toMatchObject({ outcome: { status: 'succeeded' } })
   })
 })
@@ -492,7 +492,7 @@ describe('changes made outside this tab', () => {
     const [payer, watcher] = [await load(shop), await load(shop)]
     await watcher.pay(NO_FUNDS)
     await payer.pay(VISA)
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(watcher.state.status).toBe('paid')
     await settled(shop.payments.refund(order.operationId, { id: 'return-1' }))
     expect((await load(shop)).codes).toEqual(['checking', 'paid'])
@@ -505,9 +505,9 @@ describe('changes made outside this tab', () => {
     const shop = openShop()
     const tab = await load(shop)
     await tab.pay(THREE_D_SECURE)
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     answerBank(shop, tab, says)
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(tab.state.code).toBe(code)
   })
 
@@ -517,7 +517,7 @@ describe('changes made outside this tab', () => {
     for (const tab of [first, first, await load(shop)]) {
       await settled(tab.store.pay({ ...chairs, paymentMethod: THREE_D_SECURE }))
       answerBank(shop, tab, 'no')
-      await pass(10_000)
+      await advanceTime(10_000)
       expect(tab.state.code).toBe('authentication-failed')
     }
   })
@@ -530,10 +530,10 @@ describe('changes made outside this tab', () => {
     const tab = await load(shop)
     expect(await tab.pay(DEBIT)).toMatchObject({ status: 'processing', canPay: false })
     setVisibility('hidden')
-    await pass(3 * 24 * 60 * MINUTE_MS)
+    await advanceTime(3 * 24 * 60 * MINUTE_MS)
     shop.stripe.settle(String(shop.stripe.events[0]?.data.object['id']), result)
     setVisibility('visible')
-    await pass(1)
+    await advanceTime(1)
     expect(tab.state.status).toBe(status)
   })
 
@@ -541,7 +541,7 @@ describe('changes made outside this tab', () => {
     const shop = openShop()
     await settled(shop.payments.cancel(order.operationId))
     const tab = await load(shop)
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(tab.state).toMatchObject({ status: 'refused', code: 'canceled', canPay: false })
     expect(tab.requests).toHaveLength(1)
   })
@@ -550,28 +550,28 @@ describe('changes made outside this tab', () => {
 describe('polling', () => {
   test('backs off to 10 s, then to a minute, and stops once the order is paid', async () => {
     const tab = await load(openShop())
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.count('GET')).toBe(8)
-    await pass(20 * MINUTE_MS)
+    await advanceTime(20 * MINUTE_MS)
     const before = tab.count('GET')
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(tab.count('GET') - before).toBe(10)
     await tab.pay(VISA)
     tab.requests.length = 0
     fireOnWindow('focus')
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(tab.requests).toEqual([])
   })
 
   test('sends nothing while hidden, or without a listener', async () => {
     const tab = await load(openShop())
     setVisibility('hidden')
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(tab.requests).toHaveLength(1)
     setVisibility('visible')
-    await quiet()
+    await flushPending()
     tab.close()
-    await quiet()
+    await flushPending()
     expect([tab.requests.length, vi.getTimerCount()]).toEqual([2, 0])
   })
 
@@ -580,7 +580,7 @@ describe('polling', () => {
     const tab = await load(shop)
     await openTab(shop).pay(VISA)
     fireOnWindow('focus')
-    await quiet()
+    await flushPending()
     expect(tab.codes).toEqual(['checking', 'unpaid', 'paid'])
   })
 
@@ -591,13 +591,13 @@ describe('polling', () => {
     answerBank(shop, tab, 'yes')
     fireOnWindow('pageshow')
     expect(tab.state.code).toBe('checking')
-    await quiet()
+    await flushPending()
     expect(tab.state.code).toBe('paid')
   })
 
   test.each([429, 503])('waits for the Retry-After of a %i', async (status) => {
     const tab = await load(openShop(), { network: respond({}, { status, headers: { 'retry-after': '40' } }) })
-    await pass(38_000)
+    await advanceTime(38_000)
     expect(tab.requests.filter(({ url }) => url.includes('/charges/'))).toHaveLength(1)
   })
 
@@ -608,7 +608,7 @@ describe('polling', () => {
     const tab = await load(openShop())
     await tab.pay(THREE_D_SECURE)
     tab.network = respond(body, { status: 503 })
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(tab.state.code).toBe(code)
   })
 
@@ -618,7 +618,7 @@ describe('polling', () => {
     unpaid.network = offline
     await atBank.pay(THREE_D_SECURE)
     atBank.network = offline
-    await pass(10_000)
+    await advanceTime(10_000)
     expect([unpaid.state.code, atBank.state.code]).toEqual(['unreachable', 'action-required'])
   })
 })
@@ -627,10 +627,10 @@ describe('stale or inconclusive responses', () => {
   test('ignores a slow "unpaid" response that arrives after a payment was submitted', async () => {
     const shop = openShop()
     const tab = openTab(shop, { network: delayResponse(1500) })
-    await quiet()
+    await flushPending()
     tab.network = online
     await tab.pay(THREE_D_SECURE)
-    await pass(1600)
+    await advanceTime(1600)
     expect(tab.codes).toEqual(['checking', 'preparing', 'paying', 'action-required'])
   })
 
@@ -638,10 +638,10 @@ describe('stale or inconclusive responses', () => {
     const shop = openShop()
     const tab = await load(shop, { network: onPost(delayResponse(5000)) })
     const paying = tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
-    await quiet()
+    await flushPending()
     await openTab(shop).pay(DEBIT)
     await settled(paying)
-    await quiet()
+    await flushPending()
     expect(tab.codes.slice(3)).toEqual(['paying', 'processing'])
   })
 
@@ -665,7 +665,7 @@ describe('stale or inconclusive responses', () => {
     expect(tab.state).toMatchObject({ status: 'checking', code })
     tab.network = online
     tab.store.refresh()
-    await quiet()
+    await flushPending()
     expect(tab.state.status).toBe('unpaid')
   })
 
@@ -677,10 +677,10 @@ describe('stale or inconclusive responses', () => {
       return await loseResponse(request, forward)
     }
     await tab.pay(VISA)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('signed-out')
     tab.network = online
-    await pass(10_000)
+    await advanceTime(10_000)
     expect([...new Set(tab.codes.slice(3))]).toEqual(['paying', 'confirming', 'signed-out', 'paid'])
   })
 
@@ -703,7 +703,7 @@ describe('the journal', () => {
     const shop = openShop()
     shop.orders.set('order-2', chairs)
     const closed = await abandonTry(shop)
-    await pass(59 * MINUTE_MS)
+    await advanceTime(59 * MINUTE_MS)
     const other = await load(shop, { journal: closed.journal, order: 'order-2' })
     expect([other.state.status, other.count('POST')]).toEqual(['unpaid', 0])
     const tab = await load(shop, { journal: closed.journal })
@@ -716,7 +716,7 @@ describe('the journal', () => {
   test('does not resume a stored payment after an hour', async () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
-    await pass(61 * MINUTE_MS)
+    await advanceTime(61 * MINUTE_MS)
     const tab = await load(shop, { journal })
     expect([tab.state.status, tab.count('POST')]).toEqual(['unpaid', 0])
   })
@@ -725,7 +725,7 @@ describe('the journal', () => {
     const shop = openShop()
     const { journal } = await abandonTry(shop)
     const tab = await load(shop, { journal, network: onPost(offline) })
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(tab.codes).toEqual(['checking', 'confirming'])
   })
 
@@ -737,7 +737,7 @@ describe('the journal', () => {
       (await request.text()).includes(NO_FUNDS) ? await forward() : await offline(request, forward),
     )
     expect((await settled(tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS }))).code).toBe('confirming')
-    await pass(2 * MINUTE_MS + 10_000)
+    await advanceTime(2 * MINUTE_MS + 10_000)
     expect(tab.state.code).toBe('insufficient-funds')
   })
 
@@ -749,14 +749,14 @@ describe('the journal', () => {
     await tab.pay(VISA)
     tab.network = online
     await tab.pay(NO_FUNDS)
-    await pass(10_000)
+    await advanceTime(10_000)
     // The first try is no longer sent, so only its age shows that it may still charge.
     const tries = await tab.journal.history({ scope: 'guest', kind: 'charge', operationId: order.operationId })
     expect(tries).toMatchObject([{ state: 'unknown', reason: 'superseded' }, { state: 'rejected' }])
     const reloaded = await load(shop, { journal: tab.journal })
-    await pass(90_000)
+    await advanceTime(90_000)
     await settled(deliverLate())
-    await pass(10_000)
+    await advanceTime(10_000)
     for (const { codes } of [tab, reloaded]) {
       expect(codes).not.toContain('insufficient-funds')
       expect(codes.at(-1)).toBe('paid')
@@ -771,7 +771,7 @@ describe('the journal', () => {
   ])('if %s keeps the journal from being read, shows $2 and lets the customer pay', async (_, cause, code) => {
     const error = new JournalUnavailableError('IndexedDB failed.', { fault: 'unavailable', cause })
     const tab = await load(openShop(), { journal: interceptJournal(memoryJournal(), () => Promise.reject(error)) })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state).toMatchObject({ code, canPay: true })
     expect((await tab.pay(NO_FUNDS)).status).toBe('declined')
     expect((await tab.pay(VISA)).status).toBe('paid')
@@ -793,7 +793,7 @@ describe('the journal', () => {
     isGone = true
     tab.network = online
     await tab.pay(NO_FUNDS)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect([tab.state.code, shop.stripe.ledger.charges.length]).toEqual(['confirming', 0])
   })
 
@@ -820,7 +820,7 @@ describe('the journal', () => {
     vi.setSystemTime(Date.now() + 60 * MINUTE_MS)
     vi.stubGlobal('navigator', { onLine: true })
     tab.network = online
-    await pass(20_000)
+    await advanceTime(20_000)
     expect([tab.state.code, tab.count('POST')]).toEqual(['unpaid', 0])
   })
 
@@ -833,10 +833,10 @@ describe('the journal', () => {
     const options = { url: '/billing', order: order.operationId, fetch }
     const store = createPaymentStore({ ...options, journal: { ...journal, isGone: () => Promise.resolve(isGone) } })
     onTestFinished(store.subscribe(() => {}))
-    await pass(20_000)
+    await advanceTime(20_000)
     expect([store.getState().code, shop.stripe.ledger.charges.length]).toEqual(['confirming', 0])
     isGone = true
-    await pass(1000)
+    await advanceTime(1000)
     expect(store.getState().code).toBe('paid')
   })
 
@@ -848,7 +848,7 @@ describe('the journal', () => {
     const tab = await load(openShop(), { journal, network: onPost(respond({}, { status: 429 })) })
     expect((await tab.pay(VISA)).code).toBe('confirming')
     tab.network = online
-    await pass(20_000)
+    await advanceTime(20_000)
     expect(tab.codes.slice(tab.codes.indexOf('paying'))).not.toContain('unpaid')
     expect(tab.state.status).toBe('paid')
   })
@@ -860,7 +860,7 @@ describe('the journal', () => {
     shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
     tab.network = blockCard(VISA)
     await settled(tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS }))
-    await pass(3 * MINUTE_MS)
+    await advanceTime(3 * MINUTE_MS)
     expect(tab.state.code).toBe('price-changed')
   })
 
@@ -868,9 +868,9 @@ describe('the journal', () => {
     const shop = openShop()
     const tab = await load(shop, { network: onPost(delayResponse(1500)) })
     void tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
-    await pass(200)
+    await advanceTime(200)
     await openTab(shop, { journal: tab.journal }).pay(DEBIT)
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(tab.codes).not.toContain('insufficient-funds')
     expect(tab.state.status).toBe('processing')
   })
@@ -883,9 +883,9 @@ describe('the journal', () => {
       await tab.pay(card)
       await tab.store.pay({ ...chairs, paymentMethod: () => undefined })
       tab.network = online
-      await pass(15_000)
+      await advanceTime(15_000)
       if (card === THREE_D_SECURE) answerBank(shop, tab, 'no')
-      await pass(15_000)
+      await advanceTime(15_000)
       expect(tab.state.status).toBe('declined')
     },
   )
@@ -896,7 +896,7 @@ describe('the journal', () => {
     const recoversAtMs = Date.now() + 5000
     const stuck = interceptJournal(journal, (_, run) => (Date.now() < recoversAtMs ? failWith('timeout') : run()))
     const tab = await load(shop, { journal: stuck })
-    await pass(20_000)
+    await advanceTime(20_000)
     expect(tab.codes).not.toContain('unpaid')
     expect(tab.state.status).toBe('paid')
   })
@@ -916,10 +916,10 @@ describe('the journal', () => {
     )
     const tab = await load(shop, { journal: full })
     await tab.pay(NO_FUNDS)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('confirming')
     vi.setSystemTime(Date.now() + 65 * MINUTE_MS)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('insufficient-funds')
     expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
@@ -952,9 +952,9 @@ describe('the journal', () => {
     await tab.pay(NO_FUNDS)
     const other = await load(shop, { journal, network: onPost(offline) })
     void other.store.pay({ ...chairs, paymentMethod: shop.stripe.token(VISA) })
-    await quiet()
+    await flushPending()
     other.close()
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     expect(tab.state.status).toBe('paid')
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
@@ -966,7 +966,7 @@ describe('the journal', () => {
     const journal = interceptJournal(memoryJournal(), (_, run) => (isDenied ? Promise.reject(error) : run()))
     const tab = await load(openShop(), { journal })
     isDenied = true
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.codes).toEqual(['checking', 'unpaid', 'checking'])
   })
 
@@ -977,7 +977,7 @@ describe('the journal', () => {
     const failing = interceptJournal(journal, (_, run) => (isGone ? Promise.reject(createJournalError()) : run()))
     const tab = await load(shop, { journal: failing, network: onPost(offline) })
     isGone = true
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.codes).toEqual(['checking', 'confirming', 'checking'])
   })
 
@@ -1008,9 +1008,9 @@ describe('a backend on another origin', () => {
     const network: Network = (request, forward) => (request.method === 'GET' ? online : offline)(request, forward)
     const tab = await load(openShop(), { url: 'https://blocked.shop.example/billing', network })
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
-    await pass(1000)
+    await advanceTime(1000)
     expect(tab.state.status).toBe('checking')
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(log.mock.calls).toEqual([[expect.stringContaining("allowedOrigins: ['https://shop.example']")]])
   })
 
@@ -1037,7 +1037,7 @@ describe('the store', () => {
   test('overrides messages by code, and returns the same object for an unchanged state', async () => {
     const tab = await load(openShop(), { messages: { unpaid: 'Noch nicht bezahlt.' } })
     const { state } = tab
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(tab.state).toBe(state)
     expect(state.message).toBe('Noch nicht bezahlt.')
   })

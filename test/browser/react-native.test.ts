@@ -7,7 +7,7 @@ import { act, createElement, StrictMode } from 'react'
 import { createRoot } from 'react-dom/client'
 import { beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { chairs, openShop, order } from '../addons/stripe/shop.ts'
-import { pass, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
 
 // Metro resolves `#default-store` to this file.
 vi.mock('../../src/core/journal/default-node.ts', () => import('../../src/core/journal/default-none.ts'))
@@ -32,7 +32,7 @@ async function renderHook<Result>(useHook: () => Result): Promise<() => Result> 
   const root = createRoot(new Window().document.createElement('main') as unknown as Element)
   onTestFinished(() => act(async () => root.unmount()))
   await act(async () => root.render(createElement(StrictMode, null, createElement(Screen))))
-  await act(() => pass(1000))
+  await act(() => advanceTime(1000))
   return () => result
 }
 
@@ -63,7 +63,7 @@ test('useOperation and useOpenOperations follow a write', async () => {
   expect(hooks()).toMatchObject({ operation: { state: { phase: 'idle', isReading: false } }, list: { entries: [] } })
   await act(() => settled(hooks().operation.start({ amount: 4 })))
   wakeClients()
-  await act(() => pass(1000))
+  await act(() => advanceTime(1000))
   expect(hooks().operation.state).toMatchObject({ outcome: { status: 'succeeded' } })
   expect(hooks().list.entries).toHaveLength(1)
 })

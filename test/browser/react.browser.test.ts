@@ -30,7 +30,7 @@ afterEach(() => {
 })
 
 interface World {
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   readonly billing: BillingClient
   /** Another client on the same database: the page after a reload, or another tab. */
   readonly reloaded: (options?: Partial<BillingClientOptions>) => BillingClient
@@ -40,8 +40,8 @@ interface World {
   readonly release: () => void
 }
 
-function setUp(options: { receiver?: Receiver; isHeld?: boolean; client?: Partial<BillingClientOptions> } = {}): World {
-  const receiver = options.receiver ?? createFakeApi()
+function setUp(options: { fakeApi?: Receiver; isHeld?: boolean; client?: Partial<BillingClientOptions> } = {}): World {
+  const fakeApi = options.fakeApi ?? createFakeApi()
   const name = newName()
   const sent = { count: 0 }
   let release = (): void => {}
@@ -59,7 +59,7 @@ function setUp(options: { receiver?: Receiver; isHeld?: boolean; client?: Partia
       fetch: async (...args) => {
         sent.count += 1
         await gate
-        return await receiver.fetch(...args)
+        return await fakeApi.fetch(...args)
       },
       retry: { baseDelayMs: 1 },
       ...more,
@@ -70,7 +70,7 @@ function setUp(options: { receiver?: Receiver; isHeld?: boolean; client?: Partia
     })
     return billing
   }
-  return { receiver, billing: make(options.client), reloaded: make, sent, release }
+  return { fakeApi, billing: make(options.client), reloaded: make, sent, release }
 }
 
 const inStrictMode = (element: ReactElement): ReactElement => createElement(StrictMode, null, element)
@@ -116,7 +116,7 @@ const says = (word: string): Promise<void> => waitFor(() => expect(button().text
 
 describe('StrictMode', () => {
   test('sends nothing on mount, and one request on click', async () => {
-    const { billing, receiver, sent } = setUp()
+    const { billing, fakeApi, sent } = setUp()
     render(inStrictMode(createElement(Pay, { billing })))
     expect(button().textContent).toBe('reading')
     await says('idle')
@@ -125,11 +125,11 @@ describe('StrictMode', () => {
     expect(button().textContent).toBe('working')
     await says('succeeded')
     expect(sent.count).toBe(1)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('charges once from a useEffect that runs twice', async () => {
-    const { billing, receiver, sent } = setUp()
+    const { billing, fakeApi, sent } = setUp()
     let effects = 0
     const PayOnMount = (): ReactElement => {
       const { state, start } = useOperation(billing, 'charge', { operationId: 'order-1' })
@@ -143,12 +143,12 @@ describe('StrictMode', () => {
     await says('succeeded')
     expect(effects).toBe(2)
     expect(sent.count).toBe(1)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
 test('charges once on a double click, and returns the outcome to both calls', async () => {
-  const { billing, receiver, sent } = setUp()
+  const { billing, fakeApi, sent } = setUp()
   const results: SettledState[] = []
   render(inStrictMode(createElement(Pay, { billing, results })))
   fireEvent.click(button())
@@ -161,12 +161,12 @@ test('charges once on a double click, and returns the outcome to both calls', as
   fireEvent.click(button())
   await waitFor(() => expect(results).toHaveLength(3))
   expect(sent.count).toBe(1)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe('unmounting and remounting', () => {
   test('continues a charge in flight, and shows it in the remounted component', async () => {
-    const { billing, receiver, sent, release } = setUp({ isHeld: true })
+    const { billing, fakeApi, sent, release } = setUp({ isHeld: true })
     const errors = vi.spyOn(console, 'error')
     const words: string[] = []
     const first = render(inStrictMode(createElement(Pay, { billing, words })))
@@ -180,19 +180,19 @@ describe('unmounting and remounting', () => {
     release()
     await says('succeeded')
     expect(sent.count).toBe(1)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     expect(words).toHaveLength(rendered)
     expect(errors).not.toHaveBeenCalled()
   })
 
   test('shows a finished charge on the first render after remounting', async () => {
-    const { billing, receiver, sent, release } = setUp({ isHeld: true })
+    const { billing, fakeApi, sent, release } = setUp({ isHeld: true })
     const first = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
     await waitFor(() => expect(sent.count).toBe(1))
     first.unmount()
     release()
-    await waitFor(() => expect(receiver.ledger.effects).toHaveLength(1))
+    await waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
     await waitFor(async () =>
       expect(await billing.find({ kind: 'charge', operationId: 'order-1' })).toMatchObject({ status: 'succeeded' }),
     )
@@ -242,8 +242,8 @@ test('shares state between components that use the same operation ID', async () 
 
 describe('after a reload', () => {
   test('shows an unknown charge, and resends it only after start()', async () => {
-    const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
-    const { billing, reloaded, sent } = setUp({ receiver, client: { retry: { maxAttempts: 1 } } })
+    const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
+    const { billing, reloaded, sent } = setUp({ fakeApi, client: { retry: { maxAttempts: 1 } } })
     const before = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
     await says('unknown')
@@ -261,7 +261,7 @@ describe('after a reload', () => {
     after.start()
     await says('succeeded')
     expect(sent.count).toBe(2)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('shows a paid charge, and returns the stored result on another click', async () => {
@@ -277,15 +277,15 @@ describe('after a reload', () => {
   })
 
   test('polls the journal to see that another tab has settled the charge', { tags: 'full' }, async () => {
-    const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
-    const { billing, reloaded, sent } = setUp({ receiver, client: { retry: { maxAttempts: 1 } } })
+    const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
+    const { billing, reloaded, sent } = setUp({ fakeApi, client: { retry: { maxAttempts: 1 } } })
     render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
     await says('unknown')
     await reloaded().resume()
     await says('succeeded')
     expect(sent.count).toBe(2)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
@@ -302,26 +302,26 @@ test('shows a charge from another window when this one regains focus', async () 
 })
 
 test('retries a declined charge with another card as the next revision', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const view = render(inStrictMode(createElement(Pay, { billing, paymentMethod: 'pm_declined' })))
   fireEvent.click(button())
   await says('rejected')
   // Without a revision it is the same operation, which was declined.
   fireEvent.click(button())
   await says('rejected')
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 
   view.rerender(inStrictMode(createElement(Pay, { billing, options: { revision: 2 } })))
   fireEvent.click(button())
   fireEvent.click(button())
   await says('succeeded')
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expect(new Set(receiver.ledger.requests.map(({ key }) => key)).size).toBe(2)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expect(new Set(fakeApi.ledger.requests.map(({ key }) => key)).size).toBe(2)
 })
 
 test("shows another tab's successful revision after a call for the declined one", async () => {
-  const { billing, reloaded, receiver } = setUp()
+  const { billing, reloaded, fakeApi } = setUp()
   const other = reloaded()
   await other.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'order-1' })
   await other.charge(coffee, { operationId: 'order-1', revision: 2 })
@@ -331,22 +331,22 @@ test("shows another tab's successful revision after a call for the declined one"
   fireEvent.click(button())
   await waitFor(() => expect(words).toContain('rejected'))
   await says('succeeded')
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('reports a conflict for a different amount, and keeps the known outcome', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const view = render(inStrictMode(createElement(Pay, { billing })))
   fireEvent.click(button())
   await says('succeeded')
   view.rerender(inStrictMode(createElement(Pay, { billing, amount: 451 })))
   fireEvent.click(button())
   await says('ERR_OPERATION_CONFLICT beside succeeded')
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('shows an error and sends nothing while IndexedDB is unavailable, then recovers', async () => {
-  const { billing, receiver, sent } = setUp()
+  const { billing, fakeApi, sent } = setUp()
   const open = vi.spyOn(IDBFactory.prototype, 'open').mockImplementation(() => {
     throw new DOMException('Denied', 'SecurityError')
   })
@@ -361,12 +361,12 @@ test('shows an error and sends nothing while IndexedDB is unavailable, then reco
   open.mockRestore()
   fireEvent.click(button())
   await says('succeeded')
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe("changing the hook's arguments", () => {
   test('resets the state when the operation ID changes', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const words: string[] = []
     const view = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
@@ -377,11 +377,11 @@ describe("changing the hook's arguments", () => {
     expect(words).not.toContain('succeeded')
     fireEvent.click(button())
     await says('succeeded')
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test('ignores the result of the previous operation that is still in flight', async () => {
-    const { billing, sent, release, receiver } = setUp({ isHeld: true })
+    const { billing, sent, release, fakeApi } = setUp({ isHeld: true })
     const words: string[] = []
     const view = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
@@ -389,7 +389,7 @@ describe("changing the hook's arguments", () => {
     view.rerender(inStrictMode(createElement(Pay, { billing, operationId: 'order-2', words })))
     await says('idle')
     release()
-    await waitFor(() => expect(receiver.ledger.effects).toHaveLength(1))
+    await waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
     await new Promise((resolve) => setTimeout(resolve, 100))
     expect(new Set(words)).toEqual(new Set(['reading', 'idle']))
     view.rerender(inStrictMode(createElement(Pay, { billing })))
@@ -417,8 +417,8 @@ test('tracks usage by its meter, and a custom write by its definition', async ()
     readParams: (params: { charge: string }) => ({ charge: params.charge }),
     readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply, isRefund: true } : undefined),
   })
-  const receiver = createFakeApi({ routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } } })
-  const { billing } = setUp({ receiver })
+  const fakeApi = createFakeApi({ routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } } })
+  const { billing } = setUp({ fakeApi })
   const seen: { usage?: Operation<never, never, never>['state'] } = {}
   const Both = (): ReactElement => {
     const usage = useOperation(billing, 'usage', { operationId: 'job-7', subject: 'exports' })
@@ -441,7 +441,7 @@ test('tracks usage by its meter, and a custom write by its definition', async ()
   await says('idle idle false')
   fireEvent.click(button())
   await says('succeeded succeeded true')
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 
   const WrongMeter = (): ReactElement => {
     const usage = useOperation(billing, 'usage', { operationId: 'job-8', subject: 'exports' })
@@ -456,7 +456,7 @@ test('tracks usage by its meter, and a custom write by its definition', async ()
   await says('idle')
   fireEvent.click(button())
   await says('ERR_INVALID_INPUT beside nothing')
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 describe('useOpenOperations', () => {
@@ -479,7 +479,7 @@ describe('useOpenOperations', () => {
   }
 
   test('updates the list as operations start and settle', async () => {
-    const { billing, release, receiver } = setUp({ isHeld: true })
+    const { billing, release, fakeApi } = setUp({ isHeld: true })
     render(inStrictMode(createElement(List, { billing })))
     await says('known ')
     await billing.charge(coffee, { operationId: 'a', background: true })
@@ -487,12 +487,12 @@ describe('useOpenOperations', () => {
     await says('known a b')
     release()
     await says('known ')
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test('lists operations left open before a reload, filtered by kind', async () => {
-    const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
-    const { billing, reloaded } = setUp({ receiver, client: { retry: { maxAttempts: 1 } } })
+    const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
+    const { billing, reloaded } = setUp({ fakeApi, client: { retry: { maxAttempts: 1 } } })
     await billing.charge(coffee, { operationId: 'a' })
     await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'b' })
     await billing.close()
@@ -574,7 +574,7 @@ describe('server-side rendering', () => {
 
 describe('closing the page while a charge is in flight', () => {
   test('the next page resumes the charge with the same key, and charges once', async () => {
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const requests: { key: string | null; body: string }[] = []
     let isHeld = true
     const wire: PageWire = {
@@ -586,7 +586,7 @@ describe('closing the page while a charge is in flight', () => {
           body,
         })
         requests.push({ key: request.headers.get('idempotency-key'), body })
-        const response = await receiver.fetch(request)
+        const response = await fakeApi.fetch(request)
         // The charge takes effect, but the response never arrives.
         if (isHeld) return await new Promise<never>(() => {})
         return { status: response.status, headers: [...response.headers], body: await response.text() }
@@ -596,7 +596,7 @@ describe('closing the page while a charge is in flight', () => {
     const first = await openPage()
     await waitFor(() => expect(payIn(first).textContent).toBe('idle'), { timeout: 10_000 })
     payIn(first).click()
-    await waitFor(() => expect(receiver.ledger.effects).toHaveLength(1), { timeout: 10_000 })
+    await waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1), { timeout: 10_000 })
     expect(payIn(first).textContent).toBe('working')
     first.remove()
 
@@ -605,7 +605,7 @@ describe('closing the page while a charge is in flight', () => {
     await waitFor(() => expect(payIn(second).textContent).toBe('succeeded'), {
       timeout: 20_000,
     })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     expect(requests).toHaveLength(2)
     expect(requests[1]).toEqual(requests[0])
     second.remove()

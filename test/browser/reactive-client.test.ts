@@ -3,7 +3,7 @@ import type { BillingClient } from 'billonce'
 import { meter } from 'billonce/meter'
 import { expect, test } from 'vitest'
 import { isProxy, reactive, readonly, ref } from 'vue'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -21,14 +21,14 @@ test('charges, meters and lists entries with a client in a Pinia store', { tags:
 })
 
 async function expectUsable(wrap: (billing: BillingClient) => BillingClient): Promise<void> {
-  const { billing: raw, receiver } = setUp()
+  const { billing: raw, fakeApi } = setUp()
   const billing = wrap(raw)
   expect(isProxy(billing)).toBe(true)
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
   const exports = reactive(meter(billing, 'exports'))
   await settled(exports.add(2))
   await settled(exports.flush())
-  await pass(5000)
-  expect(receiver.ledger.effects).toHaveLength(2)
-  expect(await viewsOf(billing)).toMatchObject([{ state: 'succeeded' }, { state: 'succeeded' }])
+  await advanceTime(5000)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
+  expect(await listAllEntries(billing)).toMatchObject([{ state: 'succeeded' }, { state: 'succeeded' }])
 }

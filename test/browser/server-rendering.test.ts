@@ -20,7 +20,7 @@ const page = (billing: BillingClient) => createElement(StrictMode, null, createE
 test('server rendering does not read the journal, subscribe, set timers or send requests', async () => {
   const world = setUp()
   await world.billing.charge({ amount: 5000, currency: 'eur' }, { operationId: 'order-991' })
-  const requests = world.receiver.ledger.requests.length
+  const requests = world.fakeApi.ledger.requests.length
   const touched: string[] = []
   const journal = interceptJournal(world.journal, async (call, run) => {
     touched.push(call.method)
@@ -30,7 +30,7 @@ test('server rendering does not read the journal, subscribe, set timers or send 
     baseUrl: 'https://billing.test/',
     scope: 'org_42/test',
     journal,
-    fetch: world.receiver.fetch,
+    fetch: world.fakeApi.fetch,
   })
   const subscribe = vi.spyOn(billing, 'subscribe')
   const timer = vi.spyOn(globalThis, 'setTimeout')
@@ -42,7 +42,7 @@ test('server rendering does not read the journal, subscribe, set timers or send 
   await new Promise((resolve) => setTimeout(resolve, 20))
   expect(subscribe).not.toHaveBeenCalled()
   expect(touched).toEqual([])
-  expect(world.receiver.ledger.requests).toHaveLength(requests)
+  expect(world.fakeApi.ledger.requests).toHaveLength(requests)
   // The order is paid, but server rendering does not read the journal.
   expect(html).toBe('idle,reading,checking,false')
 })

@@ -6,7 +6,7 @@ import { requestSync, resumeInWorker, resumeOnSync } from 'billonce/service-work
 import type { ResumeOnSyncOptions } from 'billonce/service-worker'
 import { stall, status } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { pass, quiet, setUp, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, flushPending, setUp, settled, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()
@@ -39,8 +39,8 @@ function aWorker(
 }
 
 /** Leaves a usage record pending, as a signed-out page would. */
-async function leavePending({ another }: World, operationId = 'trip-1'): Promise<void> {
-  const signedOut = another({ credentials: () => Promise.reject(new Error('signed out')) })
+async function leavePending({ anotherClient }: World, operationId = 'trip-1'): Promise<void> {
+  const signedOut = anotherClient({ credentials: () => Promise.reject(new Error('signed out')) })
   expect(await settled(signedOut.recordUsage(usage, { operationId }))).toMatchObject({ status: 'deferred' })
 }
 
@@ -49,7 +49,7 @@ describe('resumeOnSync', () => {
     const world = setUp()
     const made: BillingClient[] = []
     const worker = aWorker(() => {
-      const billing = world.another()
+      const billing = world.anotherClient()
       made.push(billing)
       return billing
     })
@@ -60,7 +60,7 @@ describe('resumeOnSync', () => {
     for (const [index, wake] of wakes.entries()) {
       await leavePending(world, `trip-${index}`)
       await settled(wake() ?? Promise.reject(new Error('not taken')))
-      expect(world.receiver.ledger.effects).toHaveLength(index + 1)
+      expect(world.fakeApi.ledger.effects).toHaveLength(index + 1)
       await expect(made.at(-1)?.recordUsage(usage, { operationId: 'late' })).rejects.toMatchObject({
         code: 'ERR_CLIENT_CLOSED',
       })
@@ -79,31 +79,31 @@ describe('resumeOnSync', () => {
   })
 
   test('fails a sync event, but not a message event, while entries remain', async () => {
-    const world = setUp({ receiver: { faults: [status(429, { times: 2 })] } })
+    const world = setUp({ fakeApi: { faults: [status(429, { times: 2 })] } })
     await leavePending(world)
-    const worker = aWorker(() => world.another())
-    await expect(settled(worker.sync() ?? quiet())).rejects.toThrow('1 entries are left')
-    await settled(worker.message({ type: 'billonce', tag: 'billonce' }) ?? quiet())
-    expect(world.receiver.ledger.effects).toHaveLength(0)
-    await settled(worker.sync() ?? quiet())
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    const worker = aWorker(() => world.anotherClient())
+    await expect(settled(worker.sync() ?? flushPending())).rejects.toThrow('1 entries are left')
+    await settled(worker.message({ type: 'billonce', tag: 'billonce' }) ?? flushPending())
+    expect(world.fakeApi.ledger.effects).toHaveLength(0)
+    await settled(worker.sync() ?? flushPending())
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('sends nothing without a client, and fails the event if creating one throws', async () => {
     const world = setUp()
     await leavePending(world)
-    await settled(aWorker(() => undefined).sync() ?? quiet())
+    await settled(aWorker(() => undefined).sync() ?? flushPending())
     const failing = aWorker(() => Promise.reject(new Error('no database')))
-    await expect(settled(failing.sync() ?? quiet())).rejects.toThrow('no database')
-    expect(world.receiver.ledger.requests).toHaveLength(0)
+    await expect(settled(failing.sync() ?? flushPending())).rejects.toThrow('no database')
+    expect(world.fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('stops at the deadline, and leaves the remaining entries for the next event', async () => {
-    const world = setUp({ receiver: { faults: [stall({ times: 16 })] }, client: { concurrency: 1 } })
+    const world = setUp({ fakeApi: { faults: [stall({ times: 16 })] }, client: { concurrency: 1 } })
     for (let trip = 1; trip <= 20; trip += 1) await leavePending(world, `trip-${trip}`)
-    const worker = aWorker(() => world.another(), { deadlineMs: 20_000 })
+    const worker = aWorker(() => world.anotherClient(), { deadlineMs: 20_000 })
     const beganAtMs = performance.now()
-    await expect(settled(worker.sync() ?? quiet())).rejects.toThrow('20 entries are left')
+    await expect(settled(worker.sync() ?? flushPending())).rejects.toThrow('20 entries are left')
     expect(performance.now() - beganAtMs).toBeLessThanOrEqual(20_000 + 30_000 + 5_000)
   })
 
@@ -114,11 +114,11 @@ describe('resumeOnSync', () => {
     const worker = aWorker(async () => {
       passes += 1
       await new Promise((resolve) => setTimeout(resolve, 1000))
-      return world.another()
+      return world.anotherClient()
     })
     const first = worker.sync()
-    await pass(1000)
-    await settled(first ?? quiet())
+    await advanceTime(1000)
+    await settled(first ?? flushPending())
     const second = worker.sync()
     await leavePending(world, 'trip-2')
     const third = worker.sync()
@@ -126,7 +126,7 @@ describe('resumeOnSync', () => {
     expect(worker.sync()).toBe(third)
     await settled(Promise.all([second, third]))
     expect(passes).toBe(3)
-    expect(world.receiver.ledger.effects).toHaveLength(2)
+    expect(world.fakeApi.ledger.effects).toHaveLength(2)
   })
 })
 

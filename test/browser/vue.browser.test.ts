@@ -18,9 +18,9 @@ const plainParams = () => ({
   metadata: { cart: [{ sku: 'a', count: 2 }, { sku: 'b' }], note: 'grün', nested: { deep: { list: [1, [2, 3]] } } },
 })
 
-let receiver: Receiver
+let fakeApi: Receiver
 beforeEach(() => {
-  receiver = createFakeApi()
+  fakeApi = createFakeApi()
 })
 
 function client(options: Partial<BillingClientOptions> = {}, journal: JournalStore = openJournal()): BillingClient {
@@ -28,7 +28,7 @@ function client(options: Partial<BillingClientOptions> = {}, journal: JournalSto
     baseUrl: 'https://billing.test/',
     scope: 'org_42/test',
     journal,
-    fetch: (...args) => receiver.fetch(...args),
+    fetch: (...args) => fakeApi.fetch(...args),
     retry: { baseDelayMs: 1 },
     ...options,
   })
@@ -38,7 +38,7 @@ function client(options: Partial<BillingClientOptions> = {}, journal: JournalSto
 
 /** The key and body of every request sent so far. */
 const wire = (): readonly (readonly [string | undefined, string])[] =>
-  receiver.ledger.requests.map(({ key, body }) => [key, body] as const)
+  fakeApi.ledger.requests.map(({ key, body }) => [key, body] as const)
 
 describe('Vue reactive input', () => {
   const forms: Record<string, () => object> = {
@@ -61,7 +61,7 @@ describe('Vue reactive input', () => {
     expect(wrapped).toMatchObject({ status: 'succeeded', key: plain.key, markedReplay: true })
     expect(wire()).toHaveLength(2)
     expect(wire()[1]).toEqual(wire()[0])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('merges a plain and a reactive call into one request', async () => {
@@ -85,7 +85,7 @@ describe('Vue reactive input', () => {
     }
     expect(wire()).toHaveLength(4)
     expect(wire().slice(2)).toEqual(wire().slice(0, 2))
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test('reads reactive call options like plain ones', async () => {
@@ -111,7 +111,7 @@ describe('Vue reactive input', () => {
       scope: 'org_42/test',
       credentials: { authorization: 'Bearer t' },
       retry: { baseDelayMs: 1 },
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
       journal,
     })
     const shop = reactive({ billing: createBillingClient(options as BillingClientOptions) })
@@ -138,7 +138,7 @@ describe('Vue proxies', () => {
   })
 
   test('ignores changes to reactive parameters after the call has started', async () => {
-    receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
+    fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
     const params = reactive(plainParams())
     const options = reactive({ operationId: 'order-1' })
     const plain = client().charge(plainParams(), { operationId: 'order-1' })
@@ -150,7 +150,7 @@ describe('Vue proxies', () => {
     const [wanted, outcome] = await Promise.all([plain, running])
     expect(outcome).toMatchObject({ status: 'succeeded', operationId: 'order-1', key: wanted.key })
     expect(new Set(wire().map(([, body]) => body)).size).toBe(1)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     expect(await billing.find({ kind: 'charge', operationId: 'order-2' })).toBeUndefined()
     // The original parameters are a duplicate, and the mutated ones are a conflict.
     await expect(billing.charge(plainParams(), { operationId: 'order-1' })).resolves.toMatchObject({
@@ -214,5 +214,5 @@ test('charges once when a Vue component that charges on mount is remounted', asy
   await expect.poll(() => results).toEqual(['succeeded', 'succeeded'])
   expect(container.textContent).toBe('succeeded')
   expect(wire()).toHaveLength(1)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })

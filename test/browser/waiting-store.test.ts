@@ -14,7 +14,7 @@ import type { Page } from '../../src/core/journal/store.ts'
 import { HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
 import { matchEveryField } from '../support/strict-journal.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -46,7 +46,7 @@ function watch(billing: BillingClient) {
 /** Returns the first complete list of a new client. */
 async function reload(billing: BillingClient): Promise<string[] | undefined> {
   const list = watch(billing)
-  await pass(1200)
+  await advanceTime(1200)
   list.stop()
 
   const known = list.states.find(({ phase }) => phase === 'known')
@@ -54,13 +54,13 @@ async function reload(billing: BillingClient): Promise<string[] | undefined> {
 }
 
 async function sell(billing: BillingClient, operationId: string, params: { paymentMethod: string } = coffee) {
-  await pass(5)
+  await advanceTime(5)
   return await settled(billing.charge({ ...coffee, ...params }, { operationId }))
 }
 
 /** Leaves a rejection that no caller has received. */
 async function queueDeclined(billing: BillingClient, operationId: string): Promise<void> {
-  await pass(5)
+  await advanceTime(5)
   await billing.charge(declined, { operationId, background: true })
   await settled(billing.resume())
 }
@@ -71,7 +71,7 @@ async function dismissAll(source: Parameters<typeof findAlerts>[0]): Promise<voi
 
 /** Stores copies of a booked or an unsent sale, which is much faster than making the calls. */
 async function seed(journal: JournalStore, state: 'booked' | 'unsent', count: number): Promise<void> {
-  const source = setUp({ receiver: { faults: state === 'unsent' ? [status(429)] : [] } })
+  const source = setUp({ fakeApi: { faults: state === 'unsent' ? [status(429)] : [] } })
   const [entry] = await source.journal.getByKey((await sell(source.billing, state)).key)
   if (!entry) throw new Error('The sale was not stored.')
 
@@ -80,7 +80,7 @@ async function seed(journal: JournalStore, state: 'booked' | 'unsent', count: nu
     const request = { ...entry.request, keyHeader: { ...entry.request.keyHeader, value: key } }
     await journal.insert({ ...entry, key, operationId: key, request, version: 1 }, [])
   }
-  await pass(2000)
+  await advanceTime(2000)
 }
 
 /** Counts a journal's calls and listed entries. It can also fail, or return its pages late. */
@@ -100,7 +100,7 @@ function observe(inner = memoryJournal()) {
 
   async function countCalls(ms: number): Promise<number> {
     disk.calls = 0
-    await pass(ms)
+    await advanceTime(ms)
     return disk.calls
   }
 
@@ -123,10 +123,10 @@ describe.each<[string, () => JournalStore]>([
   ['sqlJournal in React Native', openOnPhone],
 ])('on %s', (_name, openJournal) => {
   test('lists what is not booked, oldest first, and the same after a reload', async () => {
-    const { billing, another, receiver } = setUp({ journal: openJournal() })
+    const { billing, anotherClient, fakeApi } = setUp({ journal: openJournal() })
     const list = watch(billing)
 
-    await billing.cancel({ key: (await sell(another(signedOut), 'undone')).key })
+    await billing.cancel({ key: (await sell(anotherClient(signedOut), 'undone')).key })
     await sell(billing, 'booked')
     await sell(billing, 'seen', declined)
     await queueDeclined(billing, 'unseen')
@@ -135,16 +135,16 @@ describe.each<[string, () => JournalStore]>([
     const { key } = await sell(billing, 'contradicted', declined)
     await recordEvidence(billing, { key }, { source: 'webhook', found: 'applied', receipt: { id: 'ch_9' } })
 
-    receiver.faults.add(wrongReceipt({ fields: { amount: 1 } }))
+    fakeApi.faults.add(wrongReceipt({ fields: { amount: 1 } }))
     await sell(billing, 'unknown')
 
-    receiver.faults.add(status(429, { headers: { 'retry-after': '60' } }))
+    fakeApi.faults.add(status(429, { headers: { 'retry-after': '60' } }))
     await sell(billing, 'limited')
-    await sell(another({ scope: 'other/test' }), 'other-scope')
-    await sell(another({ endpoint: 'other' }), 'other-endpoint')
-    await pass(1200)
+    await sell(anotherClient({ scope: 'other/test' }), 'other-scope')
+    await sell(anotherClient({ endpoint: 'other' }), 'other-endpoint')
+    await advanceTime(1200)
 
-    const requests = receiver.ledger.requests.length
+    const requests = fakeApi.ledger.requests.length
     expect(list.rows()).toEqual([
       'unseen stuck',
       'debit accepted',
@@ -152,26 +152,26 @@ describe.each<[string, () => JournalStore]>([
       'unknown stuck',
       'limited saved',
     ])
-    expect(await reload(another())).toEqual(list.rows())
-    expect(receiver.ledger.requests).toHaveLength(requests)
+    expect(await reload(anotherClient())).toEqual(list.rows())
+    expect(fakeApi.ledger.requests).toHaveLength(requests)
 
     await dismissAll(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual(['debit accepted', 'limited saved'])
   })
 
   test('shows another client’s rejection between two polls, and its dismissal', async () => {
-    const { billing, another, journal } = setUp({ journal: openJournal() })
+    const { billing, anotherClient, journal } = setUp({ journal: openJournal() })
     await seed(journal, 'booked', 200)
     const list = watch(billing)
-    await pass(1500)
+    await advanceTime(1500)
 
-    await queueDeclined(another(), 'a')
-    await pass(5000)
+    await queueDeclined(anotherClient(), 'a')
+    await advanceTime(5000)
     expect(list.rows()).toEqual(['a stuck'])
 
     await dismissAll(journal)
-    await pass(5000)
+    await advanceTime(5000)
     expect(list.rows()).toEqual([])
   })
 
@@ -179,35 +179,35 @@ describe.each<[string, () => JournalStore]>([
     ['no credentials', signedOut],
     ['another user', { credentials: () => ({ scope: 'bob/test', headers: {} }) }],
   ])('with %s, every saved write needs a sign-in until a write succeeds', async (_cause, options) => {
-    const { billing, another, journal } = setUp({ journal: openJournal() })
+    const { billing, anotherClient, journal } = setUp({ journal: openJournal() })
     await sell(billing, 'earlier')
     await seed(journal, 'unsent', 1)
-    const tab = another(options)
+    const tab = anotherClient(options)
     const list = watch(tab)
 
     await sell(tab, 'a')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual(['unsent-0 needs-sign-in', 'a needs-sign-in'])
-    expect(await reload(another())).toEqual(list.rows())
+    expect(await reload(anotherClient())).toEqual(list.rows())
 
     await sell(billing, 'later')
-    await pass(5000)
+    await advanceTime(5000)
     expect(list.rows()).toEqual(['unsent-0 saved', 'a saved'])
-    expect(await reload(another())).toEqual(list.rows())
+    expect(await reload(anotherClient())).toEqual(list.rows())
   })
 
   test('a clock that is set back hides no status', async () => {
-    const { billing, another } = setUp({ journal: openJournal() })
+    const { billing, anotherClient } = setUp({ journal: openJournal() })
     const list = watch(billing)
     await sell(billing, 'booked')
     await queueDeclined(billing, 'a')
 
     vi.setSystemTime(Date.now() - HOUR_MS)
-    await sell(another(signedOut), 'b')
-    await pass(5000)
+    await sell(anotherClient(signedOut), 'b')
+    await advanceTime(5000)
 
     expect(list.rows()).toEqual(['b needs-sign-in', 'a stuck'])
-    expect(await reload(another())).toEqual(list.rows())
+    expect(await reload(anotherClient())).toEqual(list.rows())
   })
 })
 
@@ -217,16 +217,16 @@ describe('statuses', () => {
       if (method === 'replace') await new Promise((resolve) => setTimeout(resolve, 800))
       return await run()
     })
-    const { billing, another } = setUp({ journal })
+    const { billing, anotherClient } = setUp({ journal })
     const lists = [watch(billing)]
 
     const selling = billing.charge(declined, { operationId: 'a' })
     for (let tab = 0; tab < 9; tab += 1) {
-      lists.push(watch(another()))
+      lists.push(watch(anotherClient()))
       wakeClients()
-      await pass(200)
+      await advanceTime(200)
     }
-    await pass(5000)
+    await advanceTime(5000)
 
     expect((await selling).status).toBe('rejected')
     expect(lists.flatMap((list) => list.everShown())).not.toContain('a stuck')
@@ -247,137 +247,137 @@ describe('statuses', () => {
       ['a saved', 'a stuck'],
     ],
   ])('does not flicker during the retries for %s', async (_name, faults, shown) => {
-    const { another, receiver } = setUp({ receiver: { faults } })
-    const billing = another({
+    const { anotherClient, fakeApi } = setUp({ fakeApi: { faults } })
+    const billing = anotherClient({
       async fetch(input, init) {
         await new Promise((resolve) => setTimeout(resolve, 300))
-        return await receiver.fetch(input, init)
+        return await fakeApi.fetch(input, init)
       },
     })
     const list = watch(billing)
 
     await billing.charge(coffee, { operationId: 'a', background: true })
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
 
     expect(list.everShown()).toEqual(shown)
     expect(list.rows()).toEqual([])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('after a sign-in, the retry of a write with old 401s is saved', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(401)] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(401)] } })
     const list = watch(billing)
     await sell(billing, 'a')
     await sell(billing, 'a')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
-    receiver.faults.clear()
+    fakeApi.faults.clear()
     await sell(billing, 'b')
-    receiver.faults.add(delay(3000))
+    fakeApi.faults.add(delay(3000))
     await sell(billing, 'a')
 
     expect(list.everShown()).toEqual(['a needs-sign-in', 'a saved'])
   })
 
   test('after a sign-in, old 401s do not count again when a held write is sent', async () => {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [status(401)] } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(401)] } })
     await sell(billing, 'a')
     await sell(billing, 'a')
-    await sell(another(signedOut), 'a')
+    await sell(anotherClient(signedOut), 'a')
     const list = watch(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
-    receiver.faults.clear()
+    fakeApi.faults.clear()
     await sell(billing, 'b')
-    await pass(AT_ONCE_MS)
-    receiver.faults.add(delay(3000))
+    await advanceTime(AT_ONCE_MS)
+    fakeApi.faults.add(delay(3000))
     await sell(billing, 'a')
 
     expect(list.everShown()).toEqual(['a needs-sign-in', 'a saved'])
   })
 
   test('an expired write is stuck until a call sends it', async () => {
-    const { billing, another } = setUp()
-    await sell(another(signedOut), 'a')
-    await pass(2 * HOUR_MS)
+    const { billing, anotherClient } = setUp()
+    await sell(anotherClient(signedOut), 'a')
+    await advanceTime(2 * HOUR_MS)
     const list = watch(billing)
 
     await settled(billing.resume())
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual(['a stuck'])
 
     await sell(billing, 'a')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual([])
-    expect(await reload(another())).toEqual([])
+    expect(await reload(anotherClient())).toEqual([])
   })
 
   test('a rejection leaves with the next revision, even if it stays marked as unseen', async () => {
-    const { billing, another, journal } = setUp()
+    const { billing, anotherClient, journal } = setUp()
     await queueDeclined(billing, 'a')
     const [rejected] = await journal.history({ scope: SCOPE, kind: 'charge', operationId: 'a' })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     const list = watch(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual(['a stuck'])
 
     await settled(billing.charge(coffee, { operationId: 'a', revision: 2 }))
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual([])
 
     // Undoes the write that has cleared the mark, as if the app had been killed before it.
     expect(rejected && (await journal.replace({ ...rejected, version: rejected.version + 2 }))).toBe(true)
-    expect(await reload(another())).toEqual([])
+    expect(await reload(anotherClient())).toEqual([])
   })
 })
 
 describe('the store', () => {
   test('keeps the identity of states and rows until they change', async () => {
-    const { billing } = setUp({ receiver: { faults: [status(429)] } })
+    const { billing } = setUp({ fakeApi: { faults: [status(429)] } })
     const list = watch(billing)
     const { key } = await sell(billing, 'a')
     const createdAtMs = Date.now()
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
     const first = list.getState()
     const request = { method: 'POST', body: { amount: 450 } }
     expect(first.writes).toMatchObject([{ key, kind: 'charge', operationId: 'a', createdAtMs, request }])
 
     await sell(billing, 'a')
-    await pass(5000)
+    await advanceTime(5000)
     expect(createWaitingStore(billing).getState()).toBe(first)
 
     await sell(billing, 'b')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toHaveLength(2)
     expect(list.getState().writes[0]).toBe(first.writes[0])
   })
 
   test('each tenant has one store, which shows a dismissal through tenants at once', async () => {
-    const { journal, receiver } = setUp()
+    const { journal, fakeApi } = setUp()
     const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
-    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials })
+    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, credentials })
     const list = watch(tenants.client(SCOPE))
     expect(createWaitingStore(tenants.client(SCOPE))).toBe(createWaitingStore(tenants.client(SCOPE)))
 
     await queueDeclined(tenants.client(SCOPE), 'a')
     await queueDeclined(tenants.client('other/test'), 'b')
-    await pass(1200)
+    await advanceTime(1200)
     expect(list.rows()).toEqual(['a stuck'])
 
     await dismissAll(tenants)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual([])
   })
 
   test('does not list another scope’s write whose alert this client acknowledges', async () => {
-    const { billing, another } = setUp()
-    await sell(another({ ...signedOut, scope: 'other/test' }), 'a')
-    await pass(HOUR_MS)
+    const { billing, anotherClient } = setUp()
+    await sell(anotherClient({ ...signedOut, scope: 'other/test' }), 'a')
+    await advanceTime(HOUR_MS)
     const list = watch(billing)
 
     await dismissAll(billing)
-    await pass(5000)
+    await advanceTime(5000)
     expect(list.everShown()).toEqual([])
   })
 
@@ -385,7 +385,7 @@ describe('the store', () => {
     const { billing, disk, countCalls } = observe()
     const list = watch(billing)
     await queueDeclined(billing, 'a')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
     disk.isBroken = true
     expect(await countCalls(10_000)).toBeLessThan(10)
@@ -394,7 +394,7 @@ describe('the store', () => {
     ])
 
     disk.isBroken = false
-    await pass(5000)
+    await advanceTime(5000)
     expect(list.getState()).toMatchObject({ phase: 'known', writes: [{ status: 'stuck' }] })
   })
 
@@ -402,16 +402,16 @@ describe('the store', () => {
     ['between two polls', 1500],
     ['during a poll', 700],
   ])('is not known without a write that was stored while it had no listener, %s', async (_when, ms) => {
-    const { another, disk } = observe()
-    const billing = another(signedOut)
+    const { anotherClient, disk } = observe()
+    const billing = anotherClient(signedOut)
     disk.listMs = 500
     const first = watch(billing)
-    await pass(ms)
+    await advanceTime(ms)
 
     first.stop()
     await sell(billing, 'a')
     const { states, rows } = watch(billing)
-    await pass(2000)
+    await advanceTime(2000)
 
     const known = states.filter(({ phase }) => phase === 'known')
     expect(known.map((state) => rows(state))).toEqual([['a needs-sign-in']])
@@ -420,11 +420,11 @@ describe('the store', () => {
   test('stays known if a listener is replaced at once, as in a React render', async () => {
     const { billing } = setUp()
     const first = watch(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
     first.stop()
     const { states } = watch(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(states).toEqual([{ phase: 'known', writes: [] }])
   })
 
@@ -436,20 +436,20 @@ describe('the store', () => {
     const list = watch(billing)
 
     await queueDeclined(billing, 'a')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     stop()
-    await pass(1200)
+    await advanceTime(1200)
     expect(list.everShown()).toEqual(['a saved', 'a stuck'])
   })
 
   test('a slow read does not bring back a write that was booked meanwhile', async () => {
-    const { billing, another, disk } = observe()
-    await sell(another(signedOut), 'a')
+    const { billing, anotherClient, disk } = observe()
+    await sell(anotherClient(signedOut), 'a')
     disk.listMs = 500
     const list = watch(billing)
 
     await sell(billing, 'a')
-    await pass(5000)
+    await advanceTime(5000)
     expect(list.everShown()).toEqual([])
   })
 
@@ -458,7 +458,7 @@ describe('the store', () => {
     const list = watch(billing)
 
     await journal.remove(await journal.getByKey((await sell(billing, 'a')).key))
-    await pass(5000)
+    await advanceTime(5000)
     expect(list.everShown()).toHaveLength(1)
     expect(list.rows()).toEqual([])
   })
@@ -470,7 +470,7 @@ describe('polling', () => {
     const { billing, disk } = observe()
     const list = watch(billing)
 
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(disk.calls).toBe(0)
     expect(list.states).toEqual([{ phase: 'reading', writes: [] }])
   })
@@ -481,7 +481,7 @@ describe('polling', () => {
       const { billing, disk, countCalls } = observe()
       disk.listMs = 500
       const list = watch(billing)
-      await pass(AT_ONCE_MS)
+      await advanceTime(AT_ONCE_MS)
 
       if (cause === 'unsubscribing') list.stop()
       else if (cause === 'close') await billing.close()
@@ -494,25 +494,25 @@ describe('polling', () => {
   )
 
   test('begins no read while the page is left, and catches up at once when it is back', async () => {
-    const { billing, another, disk } = observe()
-    await sell(another(signedOut), 'a')
+    const { billing, anotherClient, disk } = observe()
+    await sell(anotherClient(signedOut), 'a')
     const list = watch(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
     disk.calls = 0
     setVisibility('hidden')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(disk.calls).toBe(0)
 
-    await sell(another(), 'a')
+    await sell(anotherClient(), 'a')
     setVisibility('visible')
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
     expect(list.rows()).toEqual([])
   })
 
   test('slows down after a quiet minute, even with a stuck row, and speeds up after a change', async () => {
-    const { billing, another, countCalls } = observe()
-    const worker = another()
+    const { billing, anotherClient, countCalls } = observe()
+    const worker = anotherClient()
     await queueDeclined(worker, 'a')
     await worker.close()
     const list = watch(billing)
@@ -520,8 +520,8 @@ describe('polling', () => {
     const busyCalls = await countCalls(MINUTE_MS + 2000)
     expect(await countCalls(MINUTE_MS)).toBeLessThan(busyCalls / 10)
 
-    await sell(another(signedOut), 'b')
-    await pass(30_000)
+    await sell(anotherClient(signedOut), 'b')
+    await advanceTime(30_000)
     expect(list.rows()).toHaveLength(2)
     expect(await countCalls(10_000)).toBeGreaterThan(busyCalls / 10)
   })
@@ -529,36 +529,36 @@ describe('polling', () => {
 
 describe('a large journal', () => {
   test('shows open writes and new sales before the history, and reads that only once', async () => {
-    const { billing, journal, receiver, disk } = observe()
+    const { billing, journal, fakeApi, disk } = observe()
     await seed(journal, 'booked', 5000)
     await seed(journal, 'unsent', 1000)
-    receiver.faults.add(status(429))
+    fakeApi.faults.add(status(429))
     disk.listMs = 50
     const list = watch(billing)
 
-    await pass(1000)
+    await advanceTime(1000)
     await sell(billing, 'new')
-    await pass(500)
+    await advanceTime(500)
     expect(list.getState().phase).toBe('reading')
     expect(list.rows()).toHaveLength(1001)
 
-    await pass(3000)
+    await advanceTime(3000)
     expect(list.getState().phase).toBe('known')
 
     list.stop()
     disk.listed = 0
     watch(billing)
-    await pass(9000)
+    await advanceTime(9000)
     expect(disk.listed).toBeLessThan(1100)
   })
 
   test('reads the history only once if listNewest ignores flagged', async () => {
     const inner = openOnPhone()
-    const { billing, another, journal, disk } = observe({
+    const { billing, anotherClient, journal, disk } = observe({
       ...inner,
       listNewest: ({ flagged: _hint, ...filter }, limit, after) => inner.listNewest!(filter, limit, after),
     })
-    await queueDeclined(another(), 'a')
+    await queueDeclined(anotherClient(), 'a')
     await seed(journal, 'booked', 500)
     expect(await reload(billing)).toEqual(['a stuck'])
 
@@ -579,28 +579,28 @@ describe('a large journal', () => {
       const next = rest.length > limit ? rest.map(position)[limit - 1] : undefined
       return { entries: rest.slice(0, limit), next, unreadable: 0 }
     }
-    const { billing, another } = setUp({ journal: { ...inner, list } })
+    const { billing, anotherClient } = setUp({ journal: { ...inner, list } })
     await seed(inner, 'booked', 200)
     const { rows } = watch(billing)
-    await pass(AT_ONCE_MS)
+    await advanceTime(AT_ONCE_MS)
 
     vi.setSystemTime(Date.now() - HOUR_MS)
-    await queueDeclined(another(), 'a')
-    await pass(5000)
+    await queueDeclined(anotherClient(), 'a')
+    await advanceTime(5000)
     expect(rows()).toEqual(['a stuck'])
   })
 
   test('sending a backlog takes few more journal calls with a listener, and few notifications', async () => {
     async function send(hasListener: boolean) {
-      const { billing, journal, receiver, disk } = observe()
+      const { billing, journal, fakeApi, disk } = observe()
       await seed(journal, 'unsent', 300)
-      receiver.faults.add(delay(20))
+      fakeApi.faults.add(delay(20))
       const list = hasListener ? watch(billing) : undefined
 
       disk.calls = 0
       await settled(billing.resume())
-      await pass(500)
-      expect(receiver.ledger.effects).toHaveLength(300)
+      await advanceTime(500)
+      expect(fakeApi.ledger.effects).toHaveLength(300)
       return { calls: disk.calls, list }
     }
 

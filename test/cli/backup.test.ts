@@ -63,8 +63,8 @@ test('a backup taken during writes is complete, private, and locked against olde
 })
 
 test('a restored backup sends nothing until it is confirmed, and then only open entries', async () => {
-  const receiver = createFakeApi()
-  const server = await startServer(receiver)
+  const fakeApi = createFakeApi()
+  const server = await startServer(fakeApi)
   onTestFinished(() => server.close())
   const options = { baseUrl: server.url, scope: SCOPE }
   const loggedOut = createBillingClient({
@@ -80,7 +80,7 @@ test('a restored backup sends nothing until it is confirmed, and then only open 
   await billonce(['backup', copy, '-j', path])
   await counter.add(2)
   await counter.flush()
-  await expect.poll(() => receiver.ledger.effects, { timeout: 60_000 }).toHaveLength(1)
+  await expect.poll(() => fakeApi.ledger.effects, { timeout: 60_000 }).toHaveLength(1)
   await before.close()
 
   const after = createBillingClient({ ...options, journal: restored })
@@ -98,7 +98,7 @@ test('a restored backup sends nothing until it is confirmed, and then only open 
   const found = ['--applied', '--receipt', '{"id":"use_1"}', '--by', 'Ada', '--why', 'in the dashboard']
   expect(await billonce(['evidence', String(open[1]?.['key']), ...found, '-j', copy])).toMatchObject({ code: 0 })
   await expect(after.resume()).rejects.toMatchObject(refusal)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 
   const confirmedAtMs = Date.now()
   for (const changed of [true, false]) {
@@ -110,8 +110,8 @@ test('a restored backup sends nothing until it is confirmed, and then only open 
   await after.resume()
   await after.close()
   expect(await restored.countOpen()).toEqual([])
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 test('an order in a restored backup reaches Stripe only after confirm-backup', async () => {

@@ -118,7 +118,7 @@ export const SECRETS = { customer: 'cus_private', description: 'a private word',
 
 /** Fills a journal through a real client, with entries in every state and one contradicted entry. */
 export async function makeJournal(at: string | JournalStore): Promise<void> {
-  const receiver = createFakeApi({
+  const fakeApi = createFakeApi({
     faults: [
       status(502, { when: ({ body }) => body.includes('gateway') }),
       savedFailure(500, { when: ({ body }) => body.includes('recorded') }),
@@ -132,7 +132,7 @@ export async function makeJournal(at: string | JournalStore): Promise<void> {
       baseUrl: BASE_URL,
       scope: SCOPE,
       journal,
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
       retry: { baseDelayMs: 0, maxAttempts: 2 },
       ...(options.credentials ? {} : { credentials: { authorization: `Bearer ${SECRETS.token}` } }),
       ...options,

@@ -20,13 +20,13 @@ const coffee = { amount: 450, currency: 'eur' }
 const clients: BillingClient[] = []
 let folder: Folder
 let journal: JournalStore
-let receiver: Receiver
+let fakeApi: Receiver
 
 beforeEach(() => {
   folder = temporaryFolder()
   journal = sqliteJournal({ path: folder.file('journal.sqlite') })
-  receiver = createFakeApi()
-  vi.stubGlobal('fetch', receiver.fetch)
+  fakeApi = createFakeApi()
+  vi.stubGlobal('fetch', fakeApi.fetch)
 })
 afterEach(async () => {
   for (const one of clients.splice(0)) await one.close()
@@ -40,7 +40,7 @@ const json = async (...args: string[]): Promise<Record<string, unknown>[]> =>
   jsonLines((await run(...args, '--json')).stdout)
 
 function client(options: Partial<BillingClientOptions> = {}): BillingClient {
-  const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: receiver.fetch, ...options })
+  const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: fakeApi.fetch, ...options })
   clients.push(billing)
   return billing
 }
@@ -53,7 +53,7 @@ async function leavePending(count: number, scope = SCOPE): Promise<void> {
 
 describe('resume', () => {
   const quantities = (): number[] =>
-    receiver.ledger.requests.map(({ body }) => (JSON.parse(body) as { quantity: number }).quantity)
+    fakeApi.ledger.requests.map(({ body }) => (JSON.parse(body) as { quantity: number }).quantity)
 
   test("skips a meter's batch that is due after the deadline", async () => {
     await meter(client(), 'calls', { flushEveryMs: 3_600_000 }).add(3)
@@ -61,7 +61,7 @@ describe('resume', () => {
     const { code, stdout } = await run('resume', '--json')
     expect(code).toBe(0)
     expect(JSON.parse(stdout)).toMatchObject({ total: 1, succeeded: 1, waiting: 0, collecting: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test("sends a meter's batch early if it is due within the deadline", async () => {
@@ -95,7 +95,7 @@ describe('resume', () => {
     vi.stubGlobal('fetch', (...given: Parameters<Receiver['fetch']>) =>
       ++requests === 1
         ? Promise.resolve(new Response(null, { status: 503, headers: { 'retry-after': '50' } }))
-        : receiver.fetch(...given),
+        : fakeApi.fetch(...given),
     )
     expect(await json('resume', '--time-limit', '40s')).toMatchObject([{ total: 2, succeeded: 1, waiting: 1 }])
   })
@@ -106,10 +106,10 @@ describe('resume', () => {
     let requests = 0
     vi.stubGlobal('fetch', (...given: Parameters<Receiver['fetch']>) => {
       if (++requests === 3) process.listeners('SIGINT').at(-1)?.('SIGINT')
-      return receiver.fetch(...given)
+      return fakeApi.fetch(...given)
     })
     const { code, stdout } = await run('resume', '--json')
-    const succeeded = receiver.ledger.effects.length
+    const succeeded = fakeApi.ledger.effects.length
     expect(code).toBe(130)
     expect(JSON.parse(stdout)).toMatchObject({ total: 155, succeeded, waiting: 155 - succeeded })
   })

@@ -16,8 +16,8 @@ const signed = ['--by', 'Ada', '--why', 'checked']
 
 async function setUp() {
   const folder = temporaryFolder()
-  const receiver = createFakeApi()
-  const server = await startServer(receiver)
+  const fakeApi = createFakeApi()
+  const server = await startServer(fakeApi)
   const logged = vi.spyOn(console, 'error').mockImplementation(() => {})
   onTestFinished(async () => {
     logged.mockRestore()
@@ -27,7 +27,7 @@ async function setUp() {
   const [path, log] = [folder.file('journal.sqlite'), folder.file('handled.log')]
   let configs = 0
   return {
-    receiver,
+    fakeApi,
     run: (...args: string[]) => billonce([...args, '--journal', path]),
     /** Charges in an application whose handler fails. */
     charge: async (operationId: string, options: Partial<BillingClientOptions> = {}, paymentMethod = 'pm_card') => {
@@ -54,11 +54,11 @@ async function setUp() {
 }
 
 test('resume without the handler leaves it due, and show and alerts say so', async () => {
-  const { run, charge, config, receiver, listHandled } = await setUp()
+  const { run, charge, config, fakeApi, listHandled } = await setUp()
   await charge('order-1', signedOut)
   const resumed = await run('resume')
   expect(resumed).toMatchObject({ code: 0, stderr: expect.stringContaining('onSettled is still due for 1 entry') })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   expect((await run('show', 'charge:order-1')).stdout).toMatch(/onSettled +due[^]*billonce resume/)
   expect(jsonLines((await run('show', 'charge:order-1', '--json')).stdout)).toMatchObject([{ isHandlerDue: true }])
   expect((await run('alerts', '--older-than', '0s')).stdout).toMatch(/callback-due +charge:order-1 +onSettled/)

@@ -176,8 +176,8 @@ describe('a PostgreSQL journal with entries', { tags: 'full' }, () => {
 })
 
 test("resume does not wait for a meter's open batch", async () => {
-  const receiver = createFakeApi()
-  const running = await startServer(receiver)
+  const fakeApi = createFakeApi()
+  const running = await startServer(fakeApi)
   const billing = createBillingClient({ baseUrl: running.url, scope: 'org_42/live', journal })
   try {
     await meter(billing, 'soon', { flushEveryMs: 3_600_000 }).add()
@@ -185,7 +185,7 @@ test("resume does not wait for a meter's open batch", async () => {
     const there = ['--journal', addressOf(), '--schema', schema, '--prefix', 'pay_']
     const { code, stdout } = await billonce(['resume', '--deadline', '2h', '--json', ...there])
     expect([code, JSON.parse(stdout)]).toMatchObject([0, { total: 1, succeeded: 1, collecting: 1 }])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   } finally {
     await billing.close()
     await running.close()
@@ -194,15 +194,15 @@ test("resume does not wait for a meter's open batch", async () => {
 
 describe('sending from a PostgreSQL journal', () => {
   const TOKEN = 'sk_live_credential'
-  let receiver: Receiver
+  let fakeApi: Receiver
   let http: RunningServer
 
   beforeEach(async () => {
-    receiver = createFakeApi({
+    fakeApi = createFakeApi({
       accounts: { [TOKEN]: 'acct_1' },
       faults: [status(502, { when: ({ body }) => body.includes('gateway') })],
     })
-    http = await startServer(receiver)
+    http = await startServer(fakeApi)
   })
   afterEach(() => http.close())
 
@@ -233,10 +233,10 @@ describe('sending from a PostgreSQL journal', () => {
     const config = join(import.meta.dirname, 'programs/look-up.ts')
     const reconciled = await run(['reconcile', '--config', config, '--json'])
     expect(jsonLines(reconciled.stdout)[0]).toMatchObject({ total: 1 })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
     const retried = await run(['retry', 'charge:order-2', ...credentials, '--json'], { env })
     expect(jsonLines(retried.stdout)[0]).toMatchObject({ operationId: 'order-2', revision: 2, state: 'rejected' })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 })
 

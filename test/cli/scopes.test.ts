@@ -10,9 +10,9 @@ import { billonce, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
 
-async function serveWithJournal(receiver: ReturnType<typeof createFakeApi>) {
+async function serveWithJournal(fakeApi: ReturnType<typeof createFakeApi>) {
   const folder = temporaryFolder()
-  const server = await startServer(receiver)
+  const server = await startServer(fakeApi)
   onTestFinished(async () => {
     await server.close()
     folder.remove()
@@ -23,8 +23,8 @@ async function serveWithJournal(receiver: ReturnType<typeof createFakeApi>) {
 }
 
 test('credentials without a scope need --scope, even if only one of two scopes has open entries', async () => {
-  const receiver = createFakeApi({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
-  const { server, path, journal } = await serveWithJournal(receiver)
+  const fakeApi = createFakeApi({ accounts: { sk_ada: 'ada', sk_bob: 'bob' } })
+  const { server, path, journal } = await serveWithJournal(fakeApi)
   for (const scope of ['ada', 'bob']) {
     // The credentials are Ada's, so Bob's charge stays pending.
     const credentials = () => ({ scope: 'ada', headers: { authorization: 'Bearer sk_ada' } })
@@ -36,18 +36,18 @@ test('credentials without a scope need --scope, even if only one of two scopes h
   const resume = ['resume', '--journal', path, '--header-env', 'AUTH']
 
   const refused = await billonce(resume, { env: { AUTH: 'authorization: Bearer sk_ada' } })
-  expect(receiver.ledger.effects).toMatchObject([{ account: 'ada' }])
+  expect(fakeApi.ledger.effects).toMatchObject([{ account: 'ada' }])
   expect(refused.code).toBe(2)
   expect(refused.stderr).toContain('--scope bob')
 
   const named = await billonce([...resume, '--scope', 'bob'], { env: { AUTH: 'authorization: Bearer sk_bob' } })
   expect(named.code).toBe(0)
-  expect(receiver.ledger.effects).toMatchObject([{ account: 'ada' }, { account: 'bob' }])
+  expect(fakeApi.ledger.effects).toMatchObject([{ account: 'ada' }, { account: 'bob' }])
 })
 
 test('resume waits for a rate limit that the previous scope has used up', async () => {
-  const receiver = createFakeApi({ faults: [status(429, { request: 2 })] })
-  const { server, path, journal } = await serveWithJournal(receiver)
+  const fakeApi = createFakeApi({ faults: [status(429, { request: 2 })] })
+  const { server, path, journal } = await serveWithJournal(fakeApi)
   for (const scope of ['ada', 'bob']) {
     const credentials = () => Promise.reject(new Error('Signed out.'))
     const billing = createBillingClient({ baseUrl: server.url, scope, journal, credentials })
@@ -57,7 +57,7 @@ test('resume waits for a rate limit that the previous scope has used up', async 
   await journal.close()
 
   expect(await billonce(['resume', '--journal', path])).toMatchObject({ code: 0 })
-  expect([receiver.ledger.requests.length, receiver.ledger.effects.length]).toEqual([3, 2])
+  expect([fakeApi.ledger.requests.length, fakeApi.ledger.effects.length]).toEqual([3, 2])
 })
 
 describe('a scope or endpoint that the journal lacks', () => {

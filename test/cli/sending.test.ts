@@ -23,13 +23,13 @@ inlineSqliteThread()
 
 const TOKEN = 'sk_live_credential'
 let folder: Folder
-let receiver: Receiver
+let fakeApi: Receiver
 let server: RunningServer
 
 beforeEach(async () => {
   folder = temporaryFolder()
-  receiver = createFakeApi({ accounts: { [TOKEN]: 'acct_1' } })
-  server = await startServer(receiver)
+  fakeApi = createFakeApi({ accounts: { [TOKEN]: 'acct_1' } })
+  server = await startServer(fakeApi)
 })
 afterEach(async () => {
   await server.close()
@@ -81,10 +81,10 @@ describe('resume', () => {
         isInterrupted: false,
       }),
     ])
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
     const again = await run(['resume', '--header-env', 'BILLING_AUTH'])
     expect(again).toMatchObject({ code: 0, stdout: 'Nothing to send: no entry is pending or sending.\n' })
-    expect(receiver.ledger.requests).toHaveLength(2)
+    expect(fakeApi.ledger.requests).toHaveLength(2)
   })
 
   test('exits with 1 and reports the entries that are still waiting', async () => {
@@ -95,7 +95,7 @@ describe('resume', () => {
     expect(stdout).toMatch(/WAITING/)
     expect(stderr).toContain('1 entry still waiting')
     expect(stdout + stderr).not.toContain('wrong')
-    expect(receiver.ledger.effects).toHaveLength(0)
+    expect(fakeApi.ledger.effects).toHaveLength(0)
   })
 
   test('requires --scope for credentials without a scope if the journal has several', async () => {
@@ -106,10 +106,10 @@ describe('resume', () => {
     expect(refused.stderr).toMatch(
       /the wrong account is not billed[\s\S]*--scope org_42\/live[\s\S]*--scope org_7\/live/,
     )
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     const one = await run(['resume', '--header-env', 'BILLING_AUTH', '--scope', 'org_7/live', '--json'])
     expect(jsonLines(one.stdout)[0]).toMatchObject({ total: 1, succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test("does not send another scope's entries with scoped credentials", async () => {
@@ -131,7 +131,7 @@ describe('resume', () => {
     expect(where.stderr).toContain('--base-url')
     const there = await run(['resume', '--header-env', 'BILLING_AUTH', '--base-url', server.url])
     expect(there.code).toBe(0)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('skips entries whose endpoint URL differs from --base-url', async () => {
@@ -139,7 +139,7 @@ describe('resume', () => {
     const { code, stderr } = await run(['resume', '--header-env', 'BILLING_AUTH', '--base-url', 'http://127.0.0.1:9/'])
     expect(code).toBe(0)
     expect(stderr).toMatch(/Skipped: 1 entry/)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('leaves entries of another dialect open if --config is missing', async () => {
@@ -157,7 +157,7 @@ describe('resume', () => {
     await journal.close()
     const config = join(repositoryRoot, 'test/cli/programs/own-api-config.ts')
     const { stdout } = await run(['resume', '--config', config, '--header-env', 'BILLING_AUTH', '--json'])
-    expect([jsonLines(stdout), receiver.ledger.effects.length]).toMatchObject([[{ succeeded: 1, unknown: 1 }], 2])
+    expect([jsonLines(stdout), fakeApi.ledger.effects.length]).toMatchObject([[{ succeeded: 1, unknown: 1 }], 2])
     expect((await run(['show', 'sale:cart-1'])).stdout).toContain('apiDialect')
     expect((await run(['alerts'])).stdout).toMatch(/your\s+database[\s\S]*billonce evidence/)
   })
@@ -167,7 +167,7 @@ describe('resume', () => {
     const config = join(repositoryRoot, 'test/cli/programs/config.ts')
     const env = { BASE_URL: server.url, TOKEN }
     expect((await run(['resume', '--config', config], env)).code).toBe(0)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each([
@@ -182,14 +182,14 @@ describe('resume', () => {
     expect(code).toBe(2)
     expect(stderr).toMatch(message)
     expect(stdout + stderr).not.toContain(TOKEN)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test.skipIf(process.platform === 'win32')(
     'exits at once on a second Ctrl-C and keeps the entry open',
     { tags: 'full' },
     async () => {
-      receiver.faults.add(stall())
+      fakeApi.faults.add(stall())
       await leavePending(['order-1'])
       const child = spawn(
         process.execPath,
@@ -197,7 +197,7 @@ describe('resume', () => {
         { env: createEnvironment({ BILLING_AUTH: `authorization: Bearer ${TOKEN}` }) },
       )
       const ended = once(child, 'close')
-      await expect.poll(() => receiver.ledger.requests.length, { timeout: 20_000 }).toBe(1)
+      await expect.poll(() => fakeApi.ledger.requests.length, { timeout: 20_000 }).toBe(1)
       child.kill('SIGINT')
       await once(child.stderr, 'data')
       child.kill('SIGINT')
@@ -221,7 +221,7 @@ test('does not resend a charge from a restored journal once its result is record
   const found = ['--applied', '--receipt', receipt, '--by', 'Ada, finance', '--why', 'in the dashboard']
   expect(await run(['evidence', 'charge:order-991', ...found])).toMatchObject({ code: 0 })
   expect((await run(['resume', '--header-env', 'BILLING_AUTH'])).stdout).toContain('Nothing to send')
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe('credentials are sent to only one endpoint', () => {
@@ -232,7 +232,7 @@ describe('credentials are sent to only one endpoint', () => {
     writeFileSync(path, JSON.stringify({ headers: { authorization: `Bearer ${TOKEN}` }, ...content }))
     return path
   }
-  const requests = (): [ours: number, others: number] => [receiver.ledger.requests.length, other.ledger.requests.length]
+  const requests = (): [ours: number, others: number] => [fakeApi.ledger.requests.length, other.ledger.requests.length]
 
   beforeEach(async () => {
     other = createFakeApi({ accounts: { [TOKEN]: 'acct_1' } })
@@ -326,7 +326,7 @@ describe('credentials are sent to only one endpoint', () => {
   })
 
   test('a custom lookUp requires --endpoint if the journal has several endpoints', async () => {
-    receiver.faults.add(savedFailure(500, { afterEffect: true }))
+    fakeApi.faults.add(savedFailure(500, { afterEffect: true }))
     await charge(['order-1'])
     await leavePending(['order-2'], { baseUrl: otherServer.url })
     const reconcile = ['reconcile', '--config', join(repositoryRoot, 'test/cli/programs/look-up.ts')]
@@ -341,7 +341,7 @@ describe('reconcile', () => {
   const lookUp = join(repositoryRoot, 'test/cli/programs/look-up.ts')
 
   beforeEach(async () => {
-    receiver.faults.add(savedFailure(500, { afterEffect: true }))
+    fakeApi.faults.add(savedFailure(500, { afterEffect: true }))
     await charge(['order-1', 'order-2', 'order-3', 'order-4'])
     expect(jsonLines((await run(['list', '--json'])).stdout).map((row) => row['state'])).toEqual(
       Array(4).fill('unknown'),
@@ -403,7 +403,7 @@ describe('reconcile', () => {
 
 describe('retry', () => {
   test('resends a rejected entry under a new key once it is confirmed as not charged', async () => {
-    receiver.faults.add(
+    fakeApi.faults.add(
       status(400, {
         times: 1,
         body: { error: { code: 'bad_deploy', message: 'no' } },
@@ -427,7 +427,7 @@ describe('retry', () => {
     await run(['evidence', 'charge:order-1', '--not-applied', '--by', 'Ada', '--why', 'not there'])
     const done = await run(['retry', 'charge:order-1', '--header-env', 'BILLING_AUTH'])
     expect(done).toMatchObject({ code: 0, stdout: expect.stringContaining('revision 2 is now succeeded') as string })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     const twice = await run(['retry', 'charge:order-1', '--header-env', 'BILLING_AUTH'])
     expect(twice.code).toBe(5)
     const shown = await run(['show', 'charge:order-1'])

@@ -4,7 +4,7 @@ import { afterEach, expect, test, vi } from 'vitest'
 import { writeLog } from '../../src/core/model/logger.ts'
 import { warnOnce } from '../../src/core/model/warn-once.ts'
 import { loadBundled } from '../support/load-bundled.ts'
-import { coffee, pass, settled, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, virtualTime } from '../support/world.ts'
 import { fail, MINUTE_MS, order, setUpShop } from './settled/shop.ts'
 
 virtualTime()
@@ -50,15 +50,15 @@ test.each([
   ['throws', fail],
   ['rejects', () => Promise.reject(new Error('The log server is away.'))],
 ])('charges and ships once if the logger %s', async (_, write) => {
-  const { billing, shop, receiver } = setUpShop()
+  const { billing, shop, fakeApi } = setUpShop()
   setLogger({ warn: write, error: write })
   shop.work = vi.fn().mockImplementationOnce(fail)
   billing.start()
 
   expect((await settled(billing.charge(coffee, order))).status).toBe('succeeded')
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
 
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(shop.handled).toEqual(['order-1 succeeded'])
   expect(shop.logged.mock.calls).toEqual([[expect.stringContaining('onSettled.charge'), expect.any(Error)]])
 })

@@ -32,11 +32,11 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
   const path = join(folder, 'journal.sqlite')
   const log = join(folder, 'log')
   // Some batch responses are lost, and some omit items. The latency leaves time for the kill.
-  const receiver = createFakeApi({
+  const fakeApi = createFakeApi({
     latencyMs: 20,
     faults: [loseResponse({ kind: 'batch', probability: 0.2 }), loseResponse({ kind: 'usage', probability: 0.05 })],
   })
-  const server = await startServer(receiver)
+  const server = await startServer(fakeApi)
   const isOnTheWire = ({ kind, sent }: LedgerRequest): boolean => kind === 'batch' && sent === undefined
   const children: ChildProcess[] = []
   let batchesKilled = 0
@@ -48,15 +48,15 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
       })
       children.push(child)
       // Wait for progress instead of a fixed time, so that a slow machine tests as much.
-      const before = receiver.ledger.effects.length
+      const before = fakeApi.ledger.effects.length
       const isTime = (): boolean =>
-        receiver.ledger.effects.length >= before + 40 && receiver.ledger.requests.some(isOnTheWire)
+        fakeApi.ledger.effects.length >= before + 40 && fakeApi.ledger.requests.some(isOnTheWire)
       while (!isTime()) await sleep(1)
       child.kill('SIGKILL')
-      batchesKilled += receiver.ledger.requests.filter(isOnTheWire).length
+      batchesKilled += fakeApi.ledger.requests.filter(isOnTheWire).length
       await once(child, 'close')
     }
-    receiver.faults.clear()
+    fakeApi.faults.clear()
     const journal = sqliteJournal({ path })
     const billing = createBillingClient({
       baseUrl: server.url,
@@ -70,12 +70,12 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
     const stop = billing.start()
     await expect.poll(async () => (await journal.countOpen()).length, { timeout: 60_000, interval: 100 }).toBe(0)
     stop()
-    const { effects, requests } = receiver.ledger
+    const { effects, requests } = fakeApi.ledger
     const done = new Set(effects.map(({ params }) => (params['metadata'] as { operation: string }).operation))
     const missing = said(log, 'queued').filter((number) => !done.has(`job-${number}`))
     expect(missing).toEqual([])
-    expect(receiver.ledger.duplicates()).toEqual([])
-    expect(receiver.ledger.summary().keysWithOtherBytes).toBe(0)
+    expect(fakeApi.ledger.duplicates()).toEqual([])
+    expect(fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
     // A call that was running at a kill may or may not have been stored.
     expect(effects.length).toBeLessThanOrEqual(said(log, 'begun').length)
     expect(batchesKilled).toBeGreaterThanOrEqual(KILLS)

@@ -82,13 +82,13 @@ function expectEachOnce({ ledger }: Receiver): void {
 const half = (index: number): number => Math.floor((OPERATIONS * index) / 4)
 
 test('charges every order once when two of four workers are killed', async () => {
-  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1, probability: 0.1 })] })
-  await using http = await startServer(receiver)
+  const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1, probability: 0.1 })] })
+  await using http = await startServer(fakeApi)
   const workers = [0, 1, 2, 3].map((index) => startWorker(http.url, half(index)))
   await Promise.all(workers.map(({ begun }) => begun))
-  await until(() => receiver.ledger.effects.length > OPERATIONS / 8)
+  await until(() => fakeApi.ledger.effects.length > OPERATIONS / 8)
   workers[0]?.kill()
-  await until(() => receiver.ledger.effects.length > OPERATIONS / 4)
+  await until(() => fakeApi.ledger.effects.length > OPERATIONS / 4)
   workers[1]?.kill()
   const ends = await Promise.all(workers.map(({ ended }) => ended))
   expect(ends.map(({ signal }) => signal)).toEqual(['SIGKILL', 'SIGKILL', null, null])
@@ -96,25 +96,25 @@ test('charges every order once when two of four workers are killed', async () =>
     ['begun\ndone\n', ''],
     ['begun\ndone\n', ''],
   ])
-  expectEachOnce(receiver)
+  expectEachOnce(fakeApi)
   expect(await statesOfAll()).toEqual([{ state: 'succeeded', count: OPERATIONS }])
 }, 120_000)
 
 test.skipIf(!isOurServer)(
   'charges every order once when PostgreSQL crashes and restarts',
   async () => {
-    const receiver = createFakeApi()
-    await using http = await startServer(receiver)
+    const fakeApi = createFakeApi()
+    await using http = await startServer(fakeApi)
     const workers = [0, 1, 2, 3].map((index) => startWorker(http.url, half(index)))
     await Promise.all(workers.map(({ begun }) => begun))
     for (const part of [8, 3]) {
-      await until(() => receiver.ledger.effects.length > OPERATIONS / part)
+      await until(() => fakeApi.ledger.effects.length > OPERATIONS / part)
       await server.crash()
-      const before = receiver.ledger.requests.length
+      const before = fakeApi.ledger.requests.length
       await sleep(400)
       // Requests already in flight may still arrive, but nothing new is sent while the journal is down.
       const inFlight = 4 * 16
-      expect(receiver.ledger.requests.length - before).toBeLessThanOrEqual(inFlight)
+      expect(fakeApi.ledger.requests.length - before).toBeLessThanOrEqual(inFlight)
       await server.start()
     }
     workers[3]?.kill()
@@ -124,7 +124,7 @@ test.skipIf(!isOurServer)(
       ['begun\ndone\n', ''],
       ['begun\ndone\n', ''],
     ])
-    expectEachOnce(receiver)
+    expectEachOnce(fakeApi)
     expect(await statesOfAll()).toEqual([{ state: 'succeeded', count: OPERATIONS }])
   },
   120_000,

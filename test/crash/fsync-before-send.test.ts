@@ -32,8 +32,8 @@ function readTrace(text: string): ('sync' | 'request' | 'journal-write')[] {
 test.skipIf(!canTrace)('syncs the journal to disk before each request is sent', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-order-'))
   try {
-    const receiver = createFakeApi({ faults: [status(503, { attempt: 1 })] })
-    await using server = await startServer(receiver)
+    const fakeApi = createFakeApi({ faults: [status(503, { attempt: 1 })] })
+    await using server = await startServer(fakeApi)
     const program = fileURLToPath(new URL('programs/worker.ts', import.meta.url))
     const trace = join(folder, 'trace')
     await promisify(execFile)('strace', [

@@ -58,8 +58,8 @@ async function work(
   return { isDone: output.includes('done'), signal }
 }
 
-function expectEachOnce(receiver: Receiver, operations: number): void {
-  const { effects, requests } = receiver.ledger
+function expectEachOnce(fakeApi: Receiver, operations: number): void {
+  const { effects, requests } = fakeApi.ledger
   expect(effects.map((effect) => (effect.params['metadata'] as { operation: string }).operation).toSorted()).toEqual(
     Array.from({ length: operations }, (_, index) => `order-${index + 1}`).toSorted(),
   )
@@ -86,19 +86,19 @@ const moments = [
 const momentsOfRun = isFull ? moments : ['insert:1:after', 'fetch:1:after']
 
 test.each(momentsOfRun)('applies each operation once after the worker dies at %s', async (dieAt) => {
-  const receiver = createFakeApi({
+  const fakeApi = createFakeApi({
     faults: [loseResponse({ attempt: 1, kind: 'usage' }), status(503, { attempt: 1, kind: 'credits' })],
   })
-  await using server = await startServer(receiver)
+  await using server = await startServer(fakeApi)
   const first = await work(server.url, 3, { dieAt })
   expect(first).toEqual({ isDone: false, signal: SELF_KILL_SIGNAL })
   const second = await work(server.url, 3)
   expect(second).toEqual({ isDone: true, signal: null })
-  expectEachOnce(receiver, 3)
+  expectEachOnce(fakeApi, 3)
   // All results are stored now, so a third run sends nothing.
-  const before = receiver.ledger.requests.length
+  const before = fakeApi.ledger.requests.length
   expect(await work(server.url, 3)).toEqual({ isDone: true, signal: null })
-  expect(receiver.ledger.requests).toHaveLength(before)
+  expect(fakeApi.ledger.requests).toHaveLength(before)
 })
 
 // The first update stores the receipt, and the second that the handler is done.
@@ -110,12 +110,12 @@ test.each([
   ['replace:2:before', 2],
   ['replace:2:after', 1],
 ])('runs the handler after the worker dies at %s, although nobody calls again', async (dieAt, runs) => {
-  const receiver = createFakeApi()
-  await using server = await startServer(receiver)
+  const fakeApi = createFakeApi()
+  await using server = await startServer(fakeApi)
   expect(await work(server.url, 1, { dieAt, hasHandler: true })).toEqual({ isDone: false, signal: SELF_KILL_SIGNAL })
   expect(await work(server.url, 0, { hasHandler: true })).toEqual({ isDone: true, signal: null })
   expect(readHandled()).toEqual(Array(runs).fill('order-1 succeeded'))
-  expectEachOnce(receiver, 1)
+  expectEachOnce(fakeApi, 1)
 })
 
 test(
@@ -123,11 +123,11 @@ test(
   { tags: 'full' },
   async () => {
     // The latency exceeds the first kill delay, so at least one kill interrupts the run, even on a fast machine.
-    const receiver = createFakeApi({
+    const fakeApi = createFakeApi({
       latencyMs: 300,
       faults: [loseResponse({ probability: 0.2, seed: 7, timesPerKey: 2 })],
     })
-    await using server = await startServer(receiver)
+    await using server = await startServer(fakeApi)
     let kills = 0
     for (let run = 0; run < 12; run += 1) {
       const { isDone } = await work(server.url, 60, { killAfterMs: 250 + run * 40, hasHandler: true })
@@ -136,7 +136,7 @@ test(
     }
     expect(kills).toBeGreaterThan(0)
     expect((await work(server.url, 60, { hasHandler: true })).isDone).toBe(true)
-    expectEachOnce(receiver, 60)
+    expectEachOnce(fakeApi, 60)
     expect(new Set(readHandled())).toEqual(new Set(Array.from({ length: 60 }, (_, at) => `order-${at + 1} succeeded`)))
   },
 )

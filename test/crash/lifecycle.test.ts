@@ -19,7 +19,7 @@ import { isWindows } from '../support/platform.ts'
 const program = await bundleProgram(join(import.meta.dirname, 'programs/life.ts'))
 
 interface Life {
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   readonly path: string
   readonly url: string
   readonly child: ChildProcess
@@ -36,14 +36,14 @@ async function live(
 ): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-life-'))
   const path = join(folder, 'made', 'journal.sqlite')
-  const receiver = createFakeApi({ faults })
-  const server = await startServer(receiver)
+  const fakeApi = createFakeApi({ faults })
+  const server = await startServer(fakeApi)
   const child = spawn(process.execPath, [...nodeArguments, program, path, server.url, String(operations), how], {
     stdio: ['ignore', 'pipe', 'inherit'],
   })
   const ended = once(child, 'close') as Promise<[number | null, NodeJS.Signals | null]>
   try {
-    await body({ receiver, path, url: server.url, child, ended, queued: once(child.stdout ?? child, 'data') })
+    await body({ fakeApi, path, url: server.url, child, ended, queued: once(child.stdout ?? child, 'data') })
   } finally {
     child.kill('SIGKILL')
     await ended
@@ -64,9 +64,9 @@ async function startAgain({ path, url }: Life): Promise<void> {
 }
 
 test('an idle worker exits without close(), and its journal file is private', async () => {
-  await live(5, [], '', async ({ ended, receiver, path }) => {
+  await live(5, [], '', async ({ ended, fakeApi, path }) => {
     expect(await ended).toEqual([0, null])
-    expect(receiver.ledger.effects).toHaveLength(5)
+    expect(fakeApi.ledger.effects).toHaveLength(5)
 
     // Windows has no file modes.
     if (isWindows) return
@@ -78,10 +78,10 @@ test('an idle worker exits without close(), and its journal file is private', as
 test('a worker exits while the server is down, and the next start delivers its queue', { tags: 'full' }, async () => {
   await live(3, [status(503)], '', async (life) => {
     expect(await life.ended).toEqual([0, null])
-    expect(life.receiver.ledger.effects).toHaveLength(0)
-    life.receiver.faults.clear()
+    expect(life.fakeApi.ledger.effects).toHaveLength(0)
+    life.fakeApi.faults.clear()
     await startAgain(life)
-    expect(life.receiver.ledger.effects).toHaveLength(3)
+    expect(life.fakeApi.ledger.effects).toHaveLength(3)
   })
 })
 
@@ -96,9 +96,9 @@ test(
       expect(await life.ended).toEqual([0, null])
       // The handler waits 500 ms, whereas the requests in flight would take 6 s.
       expect(performance.now() - began).toBeLessThan(5000)
-      life.receiver.faults.clear()
+      life.fakeApi.faults.clear()
       await startAgain(life)
-      expect(life.receiver.ledger.effects).toHaveLength(20)
+      expect(life.fakeApi.ledger.effects).toHaveLength(20)
     })
   },
 )
@@ -112,14 +112,14 @@ test('installs no SIGTERM handler, so the signal ends the worker', async () => {
 })
 
 test('retries with the same key after the process was suspended mid-request', { tags: 'full' }, async () => {
-  await live(1, [loseResponse({ attempt: 1 })], 'stay', async ({ queued, child, receiver }) => {
+  await live(1, [loseResponse({ attempt: 1 })], 'stay', async ({ queued, child, fakeApi }) => {
     await queued
-    await expect.poll(() => receiver.ledger.requests.length, { timeout: 10_000, interval: 1 }).toBeGreaterThan(0)
+    await expect.poll(() => fakeApi.ledger.requests.length, { timeout: 10_000, interval: 1 }).toBeGreaterThan(0)
     child.kill('SIGSTOP')
     await sleep(3000)
     child.kill('SIGCONT')
-    await expect.poll(() => receiver.ledger.requests.length, { timeout: 20_000 }).toBeGreaterThan(1)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+    await expect.poll(() => fakeApi.ledger.requests.length, { timeout: 20_000 }).toBeGreaterThan(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(new Set(fakeApi.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
   })
 })

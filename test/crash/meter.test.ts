@@ -27,8 +27,8 @@ function lastOf(output: string, words: string): number {
 test('reports every count once when the meter process is repeatedly killed', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-meter-'))
   const path = join(folder, 'journal.sqlite')
-  const receiver = createFakeApi({ faults: [loseResponse({ probability: 0.2, seed: 5 })] })
-  const server = await startServer(receiver)
+  const fakeApi = createFakeApi({ faults: [loseResponse({ probability: 0.2, seed: 5 })] })
+  const server = await startServer(fakeApi)
   const said = { begun: 0, counted: 0 }
   try {
     for (let kill = 0; kill < KILLS; kill += 1) {
@@ -48,13 +48,13 @@ test('reports every count once when the meter process is repeatedly killed', asy
         said.counted += lastOf(output, `counted ${name}`)
       }
     }
-    receiver.faults.clear()
+    fakeApi.faults.clear()
     const journal = sqliteJournal({ path })
     // Same credentials as the worker, because the server stores keys per account.
     const headers = { authorization: 'Bearer sk_test' }
     const billing = createBillingClient({ baseUrl: server.url, scope: 'org_42/test', credentials: headers, journal })
     await expect.poll(async () => (await billing.resume()).total, { timeout: 30_000 }).toBe(0)
-    const { effects, requests } = receiver.ledger
+    const { effects, requests } = fakeApi.ledger
     const reported = effects.reduce((sum, { params }) => sum + Number(params['quantity']), 0)
     expect(said.counted).toBeGreaterThan(KILLS * 10)
     // At each kill, up to two add() calls were running. They may or may not have been stored.

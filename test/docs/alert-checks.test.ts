@@ -2,7 +2,7 @@
 import { findAlerts } from 'billonce/admin'
 import { postgresJournal } from 'billonce/postgres'
 import { expect, test, vi } from 'vitest'
-import { pass, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
 import { runBlock } from './run-block.ts'
 
 virtualTime()
@@ -32,7 +32,7 @@ test.for([
   }
 
   await settled(runBlock(page, marker, { billing, findAlerts, notifyTeam, ...onVercel, ...onCloudflare }, call))
-  await pass(60_000)
+  await advanceTime(60_000)
 
   expect(notifyTeam.mock.calls).toEqual([[expect.stringContaining('The database cannot be reached')]])
 })

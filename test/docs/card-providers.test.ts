@@ -15,7 +15,7 @@ import {
   respondWith,
 } from '../support/providers/index.ts'
 import type { FakeProvider } from '../support/providers/index.ts'
-import { pass, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { GUIDE, ORDER, PRICE, SHOPS, startShop, WEBHOOK_URL } from './card-shop.ts'
 import type { CardShop } from './card-shop.ts'
 import { FakeCardProvider } from './fake-card-provider.ts'
@@ -57,7 +57,7 @@ describe.for([
     provider.failAttempt()
     await notify()
     expect(shop.parcels).toEqual([])
-    await pass(3000)
+    await advanceTime(3000)
     provider.pay()
     expect([await notify(), await notify()]).toEqual([200, 200])
     await expectShippedOnce(shop)
@@ -66,7 +66,7 @@ describe.for([
   test('ships without a return or a webhook', async () => {
     const { provider, shop } = await openForm()
     provider.pay()
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     await expectShippedOnce(shop)
   })
 
@@ -75,7 +75,7 @@ describe.for([
     provider.pay()
     provider.onGet = respondWith(503)
     expect(await notify()).toBe(503)
-    await pass(3000)
+    await advanceTime(3000)
     provider.onGet = undefined
     expect(await notify()).toBe(200)
     await expectShippedOnce(shop)
@@ -164,7 +164,7 @@ describe("another provider's webhook", () => {
   /** The route's own fetch finds only `pay_1`, which is captured. */
   async function setUp(reference: unknown) {
     const cards = new FakeCardProvider()
-    const shop = await startShop(cards, SHOPS.another)
+    const shop = await startShop(cards, SHOPS.anotherClient)
     const reports: unknown[] = []
     const fetch = vi.fn<(url: string) => Response>((url) =>
       url === '/payments/pay_1'
@@ -218,7 +218,7 @@ describe("another provider's webhook", () => {
 
 describe('another provider', () => {
   async function setUp(cards = new FakeCardProvider(), cancel?: () => unknown) {
-    const shop = await startShop(cards, SHOPS.another, { cancel })
+    const shop = await startShop(cards, SHOPS.anotherClient, { cancel })
     return { cards, shop, page: openPage(shop.app) }
   }
 
@@ -247,10 +247,10 @@ describe('another provider', () => {
     expect(await page.pay('challenge')).toMatchObject({ url: 'https://bank.test/pay_1' })
     page.close()
     cards.finish('authorized')
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     expect(shop.parcels).toEqual([])
     cards.finish('captured')
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     await expectShippedOnce(shop)
   })
 
@@ -269,7 +269,7 @@ describe('another provider', () => {
     const { cards, shop, page } = await setUp()
     await page.pay('challenge')
     cards.finish('refunded')
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     expect(await settled(findAlerts(shop.billing))).toMatchObject([{ reason: 'unknown', detail: 'receipt-differs' }])
     expect(shop.parcels).toEqual([])
 
@@ -293,7 +293,7 @@ describe('the printed reconcile', () => {
     fake.onPost = fault
     await page.pay('ok')
     page.close()
-    await pass(70 * MINUTE_MS)
+    await advanceTime(70 * MINUTE_MS)
     fake.onPost = undefined
     const scope = { reconcile, billing: shop.billing, baseUrl, headers: credentials, fetch: fake.fetch }
     const run = () => settled(runBlock('docs/checkout-limits.md', 'reconcile(', scope, 'undefined'))
@@ -314,7 +314,7 @@ describe('the printed reconcile', () => {
     const { fake, shop, run } = await setUp(loseRequest)
     await run()
     fake.payments.length = 0
-    for (let round = 0; round < 4; round += 1) await run().then(() => pass(30 * MINUTE_MS))
+    for (let round = 0; round < 4; round += 1) await run().then(() => advanceTime(30 * MINUTE_MS))
     expect(await findAlerts(shop.billing)).toMatchObject([{ reason: 'unknown' }])
     expect((await openPage(shop.app).pay('ok')).status).toBe('checking')
   })
@@ -324,14 +324,14 @@ describe('a backend written from the contract', () => {
   test('charges once through a changed price, a decline, 3-D Secure and a second device', async () => {
     const { app, order } = createBackend()
     const page = openPage(app, '991')
-    await pass(1000)
+    await advanceTime(1000)
     expect(page.getState().status).toBe('unpaid')
     expect((await page.pay('good', 4000)).code).toBe('price-changed')
     expect((await page.pay('declined', 5000)).status).toBe('declined')
     expect(await page.pay('challenge', 5000)).toMatchObject({ url: 'https://bank.example/3ds' })
     expect((await openPage(app, '991').pay('good', 5000)).status).toBe('action-required')
     order.state = 'is paid'
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(page.getState()).toMatchObject({ status: 'paid', amount: 5000 })
     expect(order.tries.size).toBe(2)
   })
@@ -344,7 +344,7 @@ describe('a backend written from the contract', () => {
     const { app, order } = createBackend()
     order.state = state
     const page = openPage(app, '991')
-    await pass(1000)
+    await advanceTime(1000)
     expect(page.getState().code).toBe(code)
   })
 })

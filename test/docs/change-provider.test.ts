@@ -4,7 +4,7 @@ import { checkoutRoutes, checkoutWebhook, mollie, razorpay } from 'billonce/chec
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { FakeMollie, FakeRazorpay, respondWith } from '../support/providers/index.ts'
 import type { FakeProvider } from '../support/providers/index.ts'
-import { pass, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { clickPay, ORDER, PRICE, WEBHOOK_URL } from './card-shop.ts'
 
 virtualTime()
@@ -79,7 +79,7 @@ function setUp(newScope = 'shop/razorpay') {
   provider = old.fake
   const move = async (): Promise<void> => {
     provider = undefined
-    await pass(60_000)
+    await advanceTime(60_000)
     const canMove = old.routes.refresh(ORDER).then(
       ({ status }) => status === 'rejected',
       (error: unknown) => error instanceof NotFoundError,

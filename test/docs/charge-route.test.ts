@@ -3,7 +3,7 @@ import { apiDialect, memoryJournal } from 'billonce'
 import type { Outcome } from 'billonce'
 import { findAlerts } from 'billonce/admin'
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { createKillable } from './killable.ts'
 import { runBlock } from './run-block.ts'
 
@@ -97,12 +97,12 @@ test('sends nothing for an order that is already paid', async () => {
 test.for(['paid', 'declined'])('polls a pending payment until it is %s', async (state) => {
   const { pay, payments, shipped, askedForCard, expectPaidOnce } = await setUp()
   expect(await pay('pending')).toMatchObject({ status: 'accepted' })
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   expect(await pay('paid')).toMatchObject({ status: 'accepted' })
   expect(shipped).toEqual([])
 
   payments[0]!.state = state
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   expect(askedForCard).toEqual(state === 'declined' ? ['order-991'] : [])
 
   if (state === 'declined') await pay('paid')

@@ -6,7 +6,7 @@ import { DAY_MS } from '../../src/core/model/time.ts'
 import { openShopAt } from '../backend/checkout/dialects/provider-shop.ts'
 import { openShop } from '../backend/checkout/shop.ts'
 import { loseResponse } from '../support/providers/index.ts'
-import { pass, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -27,14 +27,14 @@ test('the webhook ships at once, and the daily run does not ship again', async (
   const { billing, receipts, sendEvent } = await payAndLeave()
   expect(await sendEvent()).toBe(200)
   expect(receipts).toHaveLength(1)
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   await settled(billing.resume())
   expect(receipts).toHaveLength(1)
 })
 
 test('the daily run ships an order whose webhook was lost', async () => {
   const { billing, receipts } = await payAndLeave()
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(receipts).toEqual([])
   await settled(billing.resume({ timeLimitMs: 20_000 }))
   expect(receipts).toHaveLength(1)
@@ -46,7 +46,7 @@ test('the daily run repeats a handler that failed in the webhook', async () => {
   expect(await sendEvent()).toBe(200)
   expect(charge).toHaveBeenCalledOnce()
   await settled(billing.close({ withinMs: 0 }))
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   const cron = openShopAt('razorpay', { client: { journal: options.journal }, provider })
   await settled(cron.billing.resume({ timeLimitMs: 20_000 }))
   expect(cron.receipts).toHaveLength(1)
@@ -58,7 +58,7 @@ test('a card payment without a response is left to a person after a day', async 
   expect(await first.pay('ok')).toBe('503 checking')
   await settled(first.billing.close({ withinMs: 0 }))
   first.provider.onPost = undefined
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   const cron = openShop({ journal: first.options.journal }, {}, first.provider)
   await settled(cron.billing.resume({ timeLimitMs: 20_000 }))
   expect(await cron.listAlerts()).toEqual([expect.stringMatching(/^unknown/)])

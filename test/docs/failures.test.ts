@@ -21,7 +21,7 @@ import {
 import type { Fault } from 'billonce/testing'
 import { afterEach, expect, test, vi } from 'vitest'
 import { outageOf } from '../support/outage.ts'
-import { coffee, pass, setUp, settled, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, setUp, settled, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()
@@ -34,13 +34,13 @@ const options = { operationId: 'order-1' }
 
 /** Sends the standard charge with these faults, using a new client and fake server. */
 async function chargeWith(...faults: Fault[]): Promise<World & { outcome: Outcome }> {
-  const world = setUp({ receiver: { faults } })
+  const world = setUp({ fakeApi: { faults } })
   return { ...world, outcome: await settled(world.billing.charge(coffee, options)) }
 }
 
 /** Asserts that all requests had the same key, path and body. */
-function expectSameBytes({ receiver }: World): void {
-  const { requests } = receiver.ledger
+function expectSameBytes({ fakeApi }: World): void {
+  const { requests } = fakeApi.ledger
   expect(new Set(requests.map(({ key, path, body }) => `${key} ${path} ${body}`)).size).toBe(1)
 }
 
@@ -48,42 +48,42 @@ async function expectRetried(count: number, ...faults: Fault[]): Promise<void> {
   const world = await chargeWith(...faults)
   expect(world.outcome).toMatchObject({ status: 'succeeded', attempts: count })
   expectSameBytes(world)
-  expect(world.receiver.ledger.effects).toHaveLength(1)
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
 }
 
 test('defers a charge while offline, and cancels it after an hour', async () => {
   vi.stubGlobal('navigator', { onLine: false })
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const outcome = await settled(billing.charge(coffee, options))
   expect(outcome).toMatchObject({ status: 'deferred', attempts: 0 })
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
   vi.stubGlobal('navigator', { onLine: true })
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
 
   // Again, but offline for more than an hour.
   vi.stubGlobal('navigator', { onLine: false })
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
-  await pass(HOUR_MS + 1000)
+  await advanceTime(HOUR_MS + 1000)
   vi.stubGlobal('navigator', { onLine: true })
   expect(await settled(billing.resume())).toMatchObject({ total: 1, canceled: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('defers a charge while connections are refused, and cancels it after 23 hours', async () => {
-  const receiver = createFakeApi()
-  const outage = outageOf(receiver)
+  const fakeApi = createFakeApi()
+  const outage = outageOf(fakeApi)
   const { billing } = setUp({ client: { fetch: outage.fetch } })
   const hint = expect.stringMatching(/ECONNREFUSED.*baseUrl/)
   const notSent = { status: 'deferred', reason: 'not-sent', attempts: 5, hint }
   expect(await settled(billing.charge(coffee, options))).toMatchObject(notSent)
-  await pass(22 * HOUR_MS)
+  await advanceTime(22 * HOUR_MS)
   outage.isDown = false
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
   outage.isDown = true
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
-  await pass(23 * HOUR_MS)
+  await advanceTime(23 * HOUR_MS)
   expect(await settled(billing.resume())).toMatchObject({ total: 1, canceled: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('retries a lost response, a reset and a truncated body with the same request', async () => {
@@ -115,11 +115,11 @@ test('retries 500, 502, 503, 504 and 408, and honours Retry-After', async () => 
 })
 
 test('stops at a 500 that the server replays for the key', async () => {
-  const { outcome, receiver, billing } = await chargeWith(savedFailure(500))
+  const { outcome, fakeApi, billing } = await chargeWith(savedFailure(500))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'recorded-failure' })
-  const { length } = receiver.ledger.requests
+  const { length } = fakeApi.ledger.requests
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ status: 'unknown', source: 'journal' })
-  expect(receiver.ledger.requests).toHaveLength(length)
+  expect(fakeApi.ledger.requests).toHaveLength(length)
 })
 
 test('retries a 409 while the key is in use', async () => {
@@ -127,13 +127,13 @@ test('retries a 409 while the key is in use', async () => {
 })
 
 test('reports a 402 as declined, and uses a new key for the next revision', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const declined = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, options))
   expect(declined).toMatchObject({ status: 'rejected', rejection: { kind: 'declined', code: 'card_declined' } })
   const again = await settled(billing.charge(coffee, { ...options, revision: 2 }))
   expect(again).toMatchObject({ status: 'succeeded', revision: 2 })
   expect(again.key).not.toBe(declined.key)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('reports 3-D Secure and processing as accepted, and does not resend', async () => {
@@ -141,14 +141,14 @@ test('reports 3-D Secure and processing as accepted, and does not resend', async
     ['pm_requires_action', 'requires_action'],
     ['pm_processing', 'processing'],
   ] as const) {
-    const { billing, another, receiver } = setUp()
+    const { billing, anotherClient, fakeApi } = setUp()
     const first = await settled(billing.charge({ ...coffee, paymentMethod }, options))
     expect(first).toMatchObject({ status: 'accepted', progress })
     // A second client on the same journal, like the page after a reload.
-    const again = await settled(another().charge({ ...coffee, paymentMethod }, options))
+    const again = await settled(anotherClient().charge({ ...coffee, paymentMethod }, options))
     expect(again).toEqual({ ...first, source: 'journal' })
-    expect(await settled(another().resume())).toMatchObject({ total: 0, needEvidence: { accepted: 1 } })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { accepted: 1 } })
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   }
 })
 
@@ -158,7 +158,7 @@ test('reports a 4xx with a JSON error as rejected, unless an earlier attempt may
   expect(outcome).toMatchObject({ status: 'rejected', rejection: { kind: 'invalid', code: 'amount_too_small' } })
   const later = await chargeWith(loseResponse({ attempt: 1 }), status(400, { ...refusal, attempt: [2, 3, 4] }))
   expect(later.outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven' })
-  expect(later.receiver.ledger.effects).toHaveLength(1)
+  expect(later.fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test("reads a 4xx with a framework's own JSON format as a rejection", async () => {
@@ -170,10 +170,10 @@ test("reads a 4xx with a framework's own JSON format as a rejection", async () =
 })
 
 test('does not take an HTML 4xx from a gateway for a rejection', async () => {
-  const { outcome, billing, receiver } = await chargeWith(status(402, { attempt: 1, afterEffect: true }))
+  const { outcome, billing, fakeApi } = await chargeWith(status(402, { attempt: 1, afterEffect: true }))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
   expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('stops when the server keeps rejecting a write that may have worked', async () => {
@@ -182,11 +182,11 @@ test('stops when the server keeps rejecting a write that may have worked', async
     [240 * HOUR_MS, 'keeps-failing'],
   ] as const) {
     const { billing } = setUp({
-      receiver: { faults: [status(400)] },
+      fakeApi: { faults: [status(400)] },
       client: { dialect: standard({ keyRetentionMs }) },
     })
     await settled(billing.charge(coffee, options))
-    await pass(24 * HOUR_MS)
+    await advanceTime(24 * HOUR_MS)
     expect(await settled(billing.charge(coffee, options))).toMatchObject({ delivery: 'ended', reason })
   }
 })
@@ -197,65 +197,65 @@ test('defers after 401, 403 or 429, unless an earlier attempt may have worked', 
     [403, 'unauthorized'],
     [429, 'rate-limited'],
   ] as const) {
-    const { outcome, billing, receiver } = await chargeWith(
+    const { outcome, billing, fakeApi } = await chargeWith(
       status(code, { attempt: 1, headers: { 'retry-after': '90' } }),
     )
     expect(outcome).toMatchObject({ status: 'deferred', reason, attempts: 1, retryAfterMs: expect.any(Number) })
-    await pass(91_000)
+    await advanceTime(91_000)
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   }
   const { outcome } = await chargeWith(loseResponse({ attempt: 1 }), status(401, { attempt: 2 }))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'unauthorized' })
 })
 
 test('stops at a 422 for a key that was used with other parameters', async () => {
-  const { receiver, billing, another } = setUp()
+  const { fakeApi, billing, anotherClient } = setUp()
   await settled(billing.charge(coffee, options))
   // Another device derives different parameters from the same event.
-  const elsewhere = another({ journal: memoryJournal() })
+  const elsewhere = anotherClient({ journal: memoryJournal() })
   const outcome = await settled(elsewhere.charge({ ...coffee, amount: 451 }, options))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'key-conflict' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('reads "already exists" as success for usage and as unknown for a charge', async () => {
   const exists = status(409, { attempt: 2, body: { error: { code: 'resource_already_exists' } } })
-  const { outcome, billing, receiver } = await chargeWith(loseResponse({ attempt: 1 }), exists)
+  const { outcome, billing, fakeApi } = await chargeWith(loseResponse({ attempt: 1 }), exists)
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'already-exists' })
   const usage = await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, options))
   expect(usage).toMatchObject({ status: 'succeeded', receipt: { id: usage.key } })
-  expect(receiver.ledger.effects.map(({ kind }) => kind)).toEqual(['charge', 'usage'])
+  expect(fakeApi.ledger.effects.map(({ kind }) => kind)).toEqual(['charge', 'usage'])
 })
 
 test('does not resend after the server may have forgotten the key', async () => {
-  const { outcome, billing, receiver } = await chargeWith(loseResponse())
+  const { outcome, billing, fakeApi } = await chargeWith(loseResponse())
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
-  await pass(23 * HOUR_MS)
-  receiver.faults.clear()
-  receiver.forgetKeys()
-  const { length } = receiver.ledger.requests
+  await advanceTime(23 * HOUR_MS)
+  fakeApi.faults.clear()
+  fakeApi.forgetKeys()
+  const { length } = fakeApi.ledger.requests
   const late = await settled(billing.charge(coffee, options))
   expect(late).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'window-over' })
-  expect(receiver.ledger.requests).toHaveLength(length)
-  expect(receiver.ledger.effects).toHaveLength(1)
-  const [made] = receiver.ledger.effects
+  expect(fakeApi.ledger.requests).toHaveLength(length)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  const [made] = fakeApi.ledger.effects
   const lookUp = { source: 'look-up', found: 'applied', receipt: made?.receipt ?? {} } as const
   expect(await settled(recordEvidence(billing, { key: late.key }, lookUp))).toMatchObject({ status: 'succeeded' })
 })
 
 test('does not resend after the clock was set back', async () => {
-  const { outcome, billing, receiver } = await chargeWith(loseResponse())
+  const { outcome, billing, fakeApi } = await chargeWith(loseResponse())
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
-  receiver.faults.clear()
-  const { length } = receiver.ledger.requests
+  fakeApi.faults.clear()
+  const { length } = fakeApi.ledger.requests
   vi.setSystemTime(Date.now() - 2 * HOUR_MS)
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ delivery: 'ended', reason: 'window-over' })
-  expect(receiver.ledger.requests).toHaveLength(length)
+  expect(fakeApi.ledger.requests).toHaveLength(length)
 })
 
 test('does not treat an event older than the journal as never sent', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(429, { attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
   const event = { ...options, eventAtMs: Date.now() - HOUR_MS }
   expect(await settled(billing.charge(coffee, event))).toMatchObject({ status: 'unknown', delivery: 'continues' })
   await expect(settled(billing.cancel({ kind: 'charge', ...options }))).rejects.toMatchObject({
@@ -268,32 +268,32 @@ test('does not treat an event older than the journal as never sent', async () =>
     delivery: 'ended',
     reason: 'may-predate-journal',
   })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('cancels unsent usage that is older than the server accepts', async () => {
   const dialect = standard({ acceptanceMs: { usage: HOUR_MS } })
   const usage = { meter: 'exports', quantity: 3 }
-  const { billing, receiver } = setUp({ client: { dialect }, receiver: { faults: [status(429, { request: 1 })] } })
+  const { billing, fakeApi } = setUp({ client: { dialect }, fakeApi: { faults: [status(429, { request: 1 })] } })
   expect(await settled(billing.recordUsage(usage, options))).toMatchObject({ status: 'deferred' })
-  receiver.faults.add(loseResponse({ request: [2, 3, 4, 5, 6] }))
+  fakeApi.faults.add(loseResponse({ request: [2, 3, 4, 5, 6] }))
   expect(await settled(billing.recordUsage(usage, { operationId: 'job-2' }))).toMatchObject({ status: 'unknown' })
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   expect(await settled(billing.resume())).toMatchObject({ total: 2, canceled: 1, succeeded: 1 })
   expect(await billing.find({ kind: 'usage', ...options })).toMatchObject({ status: 'canceled', by: 'too-late' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('never resends a write that has no key', async () => {
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { dialect: standard({ withoutKey: ['charge'] }) },
-    receiver: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse()] },
+    fakeApi: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse()] },
   })
   const lost = { status: 'unknown', delivery: 'ended', reason: 'takes-no-key' }
   expect(await settled(billing.charge(coffee, options))).toMatchObject(lost)
   expect(await settled(billing.charge(coffee, options))).toMatchObject(lost)
-  expect(receiver.ledger.requests).toHaveLength(1)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('does not take a 202, a 200 without a receipt or a redirect for success', async () => {
@@ -327,7 +327,7 @@ test('does not report success for a receipt that contradicts the request', async
 })
 
 test('holds the next revision while evidence contradicts the stored result', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const ref = { kind: 'charge', ...options }
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, options))
   await settled(recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt: { id: 'ch_9' } }))
@@ -339,11 +339,11 @@ test('holds the next revision while evidence contradicts the stored result', asy
     settled: { state: 'rejected', rejection: { code: 'card_declined' } },
     contradiction: { word: 'succeeded', receipt: { id: 'ch_9' } },
   })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
   const decision = { source: 'decision', by: 'Ada', why: 'statement', found: 'not-applied' } as const
   await settled(recordEvidence(billing, ref, decision))
   expect(await settled(billing.charge(coffee, next))).toMatchObject({ status: 'succeeded', revision: 2 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('sends nothing if the journal fails first, and returns the receipt if it fails afterwards', async () => {
@@ -354,60 +354,60 @@ test('sends nothing if the journal fails first, and returns the receipt if it fa
     fault: 'full',
     sentByThisCall: false,
   })
-  expect(before.receiver.ledger.requests).toHaveLength(0)
+  expect(before.fakeApi.ledger.requests).toHaveLength(0)
 
   // This time only storing the response fails.
   const kept = memoryJournal()
   const journal: JournalStore = { ...kept, replace: full }
-  const { billing, receiver, events, another } = setUp({ journal })
+  const { billing, fakeApi, events, anotherClient } = setUp({ journal })
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ status: 'succeeded', source: 'receiver' })
   expect(events).toContainEqual(expect.objectContaining({ type: 'storage-fault', step: 'record', fault: 'full' }))
   // The lease of the client that could not store the response has to expire first.
-  await pass(HOUR_MS)
-  expect(await settled(another({ journal: kept }).resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  await advanceTime(HOUR_MS)
+  expect(await settled(anotherClient({ journal: kept }).resume())).toMatchObject({ total: 1, succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('sends the same key from an empty journal or another device', async () => {
   const world = await chargeWith()
-  const again = await settled(world.another({ journal: memoryJournal() }).charge(coffee, options))
+  const again = await settled(world.anotherClient({ journal: memoryJournal() }).charge(coffee, options))
   expect(again).toMatchObject({ status: 'succeeded', key: world.outcome.key, markedReplay: true })
   expectSameBytes(world)
-  expect(world.receiver.ledger.effects).toHaveLength(1)
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('does not send with the credentials of another user', async () => {
   const credentials = () => ({ scope: 'org_7/test', headers: {} })
-  const { billing, receiver, another } = setUp({ client: { credentials } })
+  const { billing, fakeApi, anotherClient } = setUp({ client: { credentials } })
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ status: 'deferred', reason: 'other-login' })
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 
-  receiver.faults.add(loseResponse())
-  const own = another({ credentials: {} })
+  fakeApi.faults.add(loseResponse())
+  const own = anotherClient({ credentials: {} })
   await settled(own.charge(coffee, { operationId: 'order-2' }))
-  const { length } = receiver.ledger.requests
-  await pass(HOUR_MS)
+  const { length } = fakeApi.ledger.requests
+  await advanceTime(HOUR_MS)
   const late = await settled(billing.charge(coffee, { operationId: 'order-2' }))
   expect(late).toMatchObject({ status: 'unknown', reason: 'other-login' })
-  expect(receiver.ledger.requests).toHaveLength(length)
+  expect(fakeApi.ledger.requests).toHaveLength(length)
 })
 
 test('sends one request for concurrent calls from two clients', async () => {
-  const { billing, another, receiver } = setUp({ receiver: { latencyMs: 200 } })
-  const other = another()
+  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 200 } })
+  const other = anotherClient()
   const outcomes = await settled(
     Promise.all([billing.charge(coffee, options), billing.charge(coffee, options), other.charge(coffee, options)]),
   )
   expect(outcomes.map((outcome) => outcome.status)).toEqual(['succeeded', 'succeeded', 'succeeded'])
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('throws for the same operationId with other parameters', async () => {
-  const { billing, receiver } = await chargeWith()
+  const { billing, fakeApi } = await chargeWith()
   const error = await settled(billing.charge({ ...coffee, amount: 500 }, options).catch((caught: unknown) => caught))
   expect(error).toBeInstanceOf(OperationConflictError)
   expect(error).toMatchObject({ fields: ['amount'], sentByThisCall: false })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test.each([

@@ -29,9 +29,9 @@ test('the Drizzle program charges an order and fulfills a payment', { tags: ['lo
   writeFileSync(join(folder, 'program.ts'), block?.code ?? '')
   const program = (await import(join(folder, 'program.ts'))) as Program
   const { pool, payments } = program
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const journal = postgresJournal({ pool, schema: 'billonce' })
-  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: receiver.fetch })
+  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: fakeApi.fetch })
   vi.stubGlobal('billing', billing)
   onTestFinished(async () => {
     await Promise.all([billing.close(), payments.close()])
@@ -43,7 +43,7 @@ test('the Drizzle program charges an order and fulfills a payment', { tags: ['lo
 
   await program.placeOrder('order-1', 900)
   await billing.resume()
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 
   const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
   await payments.charge('order-2', { amount: 900, currency: 'eur', customer: 'cus_1', paymentMethod })

@@ -46,7 +46,7 @@ test(
       export const findOrder = () => ({ amount: 1250, currency: 'eur' })
       export const markAsPaid = async (id) => { if (!(await fetch('https://shop.test/' + id)).ok) throw new Error('down') }`,
     })
-    const [receiver, stripe] = [createFakeApi(), createStripe()]
+    const [fakeApi, stripe] = [createFakeApi(), createStripe()]
     const paid: string[] = []
     let isShopDown = true
     const worker = await startWorker(
@@ -55,7 +55,7 @@ test(
         vars: { BILLING_TOKEN: 'token', STRIPE_SECRET_KEY: 'sk_test_1', STRIPE_WEBHOOK_SECRET: 'whsec_test' },
         async outbound(input, init) {
           const { host, pathname } = new URL(input as string)
-          if (host !== 'shop.test') return await (host === 'api.stripe.com' ? stripe : receiver).fetch(input, init)
+          if (host !== 'shop.test') return await (host === 'api.stripe.com' ? stripe : fakeApi).fetch(input, init)
           if (!isShopDown) paid.push(pathname)
           return new Response(null, { status: isShopDown ? 500 : 200 })
         },
@@ -70,9 +70,9 @@ test(
       })
 
     expect((await post('/export', usage('export-1'))).status).toBe(202)
-    await expect.poll(() => receiver.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
+    await expect.poll(() => fakeApi.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
     // The wait that the server asks for keeps the retry from starting before the restart.
-    receiver.faults.add(status(503, { times: 1, headers: { 'retry-after': '4' } }))
+    fakeApi.faults.add(status(503, { times: 1, headers: { 'retry-after': '4' } }))
     const charge = {
       operationId: 'order-1',
       amount: 1250,
@@ -81,31 +81,31 @@ test(
     }
     expect(await (await post('/billing/charges', charge)).json()).toMatchObject({ status: 'succeeded' })
     await post('/export', usage('export-2'))
-    await expect.poll(() => receiver.ledger.requests, { timeout: 20_000 }).toHaveLength(2)
+    await expect.poll(() => fakeApi.ledger.requests, { timeout: 20_000 }).toHaveLength(2)
     await (await worker.fetch('/billing/charges/order-1')).text()
     await worker.restart()
-    expect([receiver.ledger.effects.length, paid]).toEqual([1, []])
+    expect([fakeApi.ledger.effects.length, paid]).toEqual([1, []])
 
     isShopDown = false
     await worker.runCron()
     await worker.runCron()
-    expect([receiver.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([2, 1, ['/order-1']])
+    expect([fakeApi.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([2, 1, ['/order-1']])
   },
 )
 
 test('Durable Object: the alarm delivers what a call has left', { tags: ['long'] }, async () => {
-  const receiver = createFakeApi({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
+  const fakeApi = createFakeApi({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
   const script = await bundleWorker(`${durableObject.replaceAll('300_000', '500').replace(/^import .*orders.js'/m, '')}
     export default { fetch: (request, env) => env.OBJECTS.getByName('account').fetch(request) }`)
-  const worker = await startWorker(script, { outbound: receiver.fetch, durableObject: 'Account' })
+  const worker = await startWorker(script, { outbound: fakeApi.fetch, durableObject: 'Account' })
   onTestFinished(() => worker.dispose())
   const response = await worker.fetch('/', { method: 'POST', body: JSON.stringify(usage('export-1')) })
   expect(response.status).toBe(202)
-  await expect.poll(() => receiver.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
+  await expect.poll(() => fakeApi.ledger.effects, { timeout: 20_000 }).toHaveLength(1)
 })
 
 test('Vercel: the cron route needs its secret, runs the inbox, and reports a rejected background write', async () => {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const database = await newDatabase()
   const folder = writeProject({
     'lib/billing.js': vercelClient.replace('@vercel/functions', './host.js'),
@@ -119,7 +119,7 @@ test('Vercel: the cron route needs its secret, runs the inbox, and reports a rej
       .map((name) => `export * from './${name}.js'`)
       .join(';'),
   })
-  vi.stubGlobal('fetch', receiver.fetch).stubEnv('DATABASE_URL', database.url).stubEnv('CRON_SECRET', 'secret')
+  vi.stubGlobal('fetch', fakeApi.fetch).stubEnv('DATABASE_URL', database.url).stubEnv('CRON_SECRET', 'secret')
   const { billing, inbox, pool, promises, told, GET } = (await import(join(folder, 'index.js'))) as {
     billing: import('billonce').BillingClient
     inbox: import('billonce/inbox').Inbox
@@ -139,7 +139,7 @@ test('Vercel: the cron route needs its secret, runs the inbox, and reports a rej
     await billing.charge(charge, { operationId: paymentMethod, background: true })
   }
   await Promise.all(promises)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   const handled: unknown[] = []
   const source = { name: 'mail', read: () => [{ id: 'evt_1', event: 'bounce' }] }
   const receive = inbox.events(source, ({ event }) => void handled.push(event))
@@ -159,8 +159,8 @@ test.runIf(canMount).each(['cjs', 'esm'] as const)(
   'Lambda: the %s bundle runs in a read-only folder, and the cron delivers after an outage',
   { tags: ['long'] },
   async (format) => {
-    const receiver = createFakeApi({ faults: [status(429, { request: 1, headers: { 'retry-after': '1' } })] })
-    await using server = await startServer(receiver)
+    const fakeApi = createFakeApi({ faults: [status(429, { request: 1, headers: { 'retry-after': '1' } })] })
+    await using server = await startServer(fakeApi)
     const database = await newDatabase()
     const folder = mkdtempSync(join(tmpdir(), 'billonce-lambda-'))
     onTestFinished(async () => {
@@ -205,6 +205,6 @@ test.runIf(canMount).each(['cjs', 'esm'] as const)(
     expect(await invoke(event)).toBe('deferred')
     expect(await invoke({ cron: true })).toMatchObject({ succeeded: 1 })
     expect(await invoke(event)).toBe('succeeded')
-    expect([receiver.ledger.effects.length, readdirSync(folder)]).toEqual([1, [file]])
+    expect([fakeApi.ledger.effects.length, readdirSync(folder)]).toEqual([1, [file]])
   },
 )

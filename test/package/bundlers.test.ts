@@ -124,8 +124,8 @@ describe('a bundle for Node', () => {
       mkdirSync(app)
       mkdirSync(work)
       copyFileSync(file, join(app, basename(file)))
-      const receiver = createFakeApi({ faults: [stall({ attempt: 1 })] })
-      await using server = await startServer(receiver)
+      const fakeApi = createFakeApi({ faults: [stall({ attempt: 1 })] })
+      await using server = await startServer(fakeApi)
       const run = (...args: string[]): ChildProcess =>
         spawn(process.execPath, [join(app, basename(file)), ...args], {
           cwd: work,
@@ -134,7 +134,7 @@ describe('a bundle for Node', () => {
         })
 
       const killed = run('pay', server.url, 'order-1')
-      await expect.poll(() => receiver.ledger.effects.length, { timeout: 60_000 }).toBe(1)
+      await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 60_000 }).toBe(1)
       const gone = once(killed, 'exit')
       killed.kill('SIGKILL')
       await gone
@@ -146,7 +146,7 @@ describe('a bundle for Node', () => {
       expect(await answerOf(run('resume', server.url))).toEqual({ total: 1, succeeded: 1, ...inThread })
       const again = await answerOf(run('pay', server.url, 'order-1'))
       expect(again).toMatchObject({ status: 'succeeded', source: 'journal', attempts: 2, durable: true, ...inThread })
-      const { requests, effects } = receiver.ledger
+      const { requests, effects } = fakeApi.ledger
       expect(effects).toHaveLength(1)
       expect(requests.map(({ key, body }) => [key, body])).toEqual(Array(2).fill([requests[0]?.key, requests[0]?.body]))
     },
@@ -165,8 +165,8 @@ describe('without a bundler', () => {
   }
 
   test('CommonJS can require every Node subpath and charge durably', async () => {
-    const receiver = createFakeApi()
-    await using server = await startServer(receiver)
+    const fakeApi = createFakeApi()
+    await using server = await startServer(fakeApi)
     const program = inFolder(
       'program.cjs',
       `const { createBillingClient } = require('billonce')
@@ -186,7 +186,7 @@ describe('without a bundler', () => {
     program.stderr?.setEncoding('utf8').on('data', (text: string) => (warnings += text))
     expect(await answerOf(program)).toEqual({ status: 'succeeded', durable: true })
     expect(warnings).toBe('')
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   /** A program that reports the side effects of importing billonce and creating a client. */
@@ -237,8 +237,8 @@ describe('without a bundler', () => {
   ] as const)(
     'importing %s and creating a client has no side effects during server rendering',
     async (_name, flags, answered, effects) => {
-      const receiver = createFakeApi()
-      await using server = await startServer(receiver)
+      const fakeApi = createFakeApi()
+      await using server = await startServer(fakeApi)
       const folder = mkdtempSync(join(samples.folder, 'render-'))
       writeFileSync(join(folder, 'render.mjs'), render(server.url))
       const program = spawn(process.execPath, [...flags, join(folder, 'render.mjs')], {
@@ -255,7 +255,7 @@ describe('without a bundler', () => {
         globals: [],
         answered,
       })
-      expect(receiver.ledger.effects).toHaveLength(effects)
+      expect(fakeApi.ledger.effects).toHaveLength(effects)
     },
   )
 })
@@ -270,8 +270,8 @@ describe('in an edge runtime', () => {
     async (bundler, target) => {
       const { files } = await samples.build(bundler, target)
       const [code = ''] = files.values()
-      const receiver = createFakeApi()
-      await using server = await startServer(receiver)
+      const fakeApi = createFakeApi()
+      await using server = await startServer(fakeApi)
       const vm = new EdgeVM()
       vm.evaluate(`
         globalThis.touched = []
@@ -292,12 +292,12 @@ describe('in an edge runtime', () => {
         sentByThisCall: false,
       })
       expect(vm.evaluate('touched.includes("fetch")')).toBe(false)
-      expect(receiver.ledger.requests).toHaveLength(0)
+      expect(fakeApi.ledger.requests).toHaveLength(0)
       const paid = await vm.evaluate<Promise<object>>(
         `sample.pay({ baseUrl: ${baseUrl}, operationId: 'order-1', forgetful: true })`,
       )
       expect(paid).toMatchObject({ status: 'succeeded', source: 'receiver', durable: false })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 })

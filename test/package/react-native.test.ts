@@ -29,11 +29,11 @@ const REMOVE_BUILT_INS = `
 type Failure = 'none' | 'all' | 'next-response'
 
 function setUpPhone() {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   let failure: Failure = 'none'
   const send: typeof fetch = async (input, init) => {
     if (failure === 'all') throw new TypeError('Network request failed')
-    const response = await receiver.fetch(input, init)
+    const response = await fakeApi.fetch(input, init)
     if (failure === 'none') return response
     failure = 'none'
     throw new TypeError('Network request failed')
@@ -68,9 +68,9 @@ function setUpPhone() {
       open: { sending: 1, pending: 1 },
       states: Array(4).fill('succeeded'),
     })
-    expect(receiver.ledger.effects).toHaveLength(4)
+    expect(fakeApi.ledger.effects).toHaveLength(4)
   }
-  return { send, run, expectBilledOnce, ledger: receiver.ledger }
+  return { send, run, expectBilledOnce, ledger: fakeApi.ledger }
 }
 
 /** Node's classes, without what React Native's lack: abort reasons, signal helpers, streams and URL helpers. */

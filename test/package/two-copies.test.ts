@@ -88,11 +88,11 @@ describe.each(copies)('with a copy of %s', (_name, copy) => {
 test('clients from different copies hold their leases under different names', async () => {
   const journal = billonce.memoryJournal()
   const owners: (string | undefined)[] = []
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const fetch: typeof globalThis.fetch = async (input, init) => {
     const { entries } = await journal.list({}, 10)
     owners.push(...entries.flatMap((entry) => ('claim' in entry && entry.claim ? [entry.claim.owner] : [])))
-    return await receiver.fetch(input, init)
+    return await fakeApi.fetch(input, init)
   }
   // Fresh copies, so that each client is the first of its copy.
   const fresh = [await loadCopy('same'), await loadCopy('same'), ...(old ? [await loadCopy('old-release')] : [])]
@@ -131,7 +131,7 @@ test('a spread declined() fails instead of committing, and an unchanged one stil
 })
 
 test('meter, enqueueIn and the desk accept a client from a copy of the same version', async () => {
-  const { billing, receiver } = setUp({ journal: postgresJournal({ pool }) })
+  const { billing, fakeApi } = setUp({ journal: postgresJournal({ pool }) })
   onTestFinished(() => billing.close())
   const exports = same.meter(billing, 'exports')
   await exports.add(3)
@@ -143,7 +143,7 @@ test('meter, enqueueIn and the desk accept a client from a copy of the same vers
   await transaction.query('COMMIT')
   transaction.release()
   await billing.resume()
-  await expect.poll(() => receiver.ledger.effects, { timeout: 10_000 }).toHaveLength(2)
+  await expect.poll(() => fakeApi.ledger.effects, { timeout: 10_000 }).toHaveLength(2)
   const { value: entry } = await same.listEntries(billing, { kind: 'charge' }).next()
   expect(entry).toMatchObject({ operationId: 'order-1' })
 })
@@ -157,12 +157,12 @@ test('a definition from the option writes is accepted from a second bundle too',
       readParams: (params: { text: string }) => params,
       readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply } : undefined),
     })
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { writes: [defineNote(billonce)] },
-    receiver: { routes: { 'v1/notes': { kind: 'note', idPrefix: 'no_' } } },
+    fakeApi: { routes: { 'v1/notes': { kind: 'note', idPrefix: 'no_' } } },
   })
   expect(await billing.write(defineNote(same), { text: 'hello' }, order)).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('a client from another version is rejected with both versions', () => {

@@ -8,15 +8,15 @@ export interface Outage {
   readonly fetch: typeof fetch
 }
 
-export function outageOf(receiver: Pick<Receiver, 'fetch'>): Outage {
+export function outageOf(fakeApi: Pick<Receiver, 'fetch'>): Outage {
   const transport: Transport = async (input, init, maySend) => {
     if (outage.isDown) throw Object.assign(new Error('connect ECONNREFUSED'), { code: 'ECONNREFUSED' })
     if (!maySend()) throw new Error('It is too late to send this request.')
-    return await receiver.fetch(input, init)
+    return await fakeApi.fetch(input, init)
   }
   const outage: Outage = {
     isDown: true,
-    fetch: Object.assign<typeof fetch, { transport: Transport }>((input, init) => receiver.fetch(input, init), {
+    fetch: Object.assign<typeof fetch, { transport: Transport }>((input, init) => fakeApi.fetch(input, init), {
       transport,
     }),
   }

@@ -5,7 +5,7 @@ import type { RunnerTestCase } from 'vitest'
 import { isLong, isReplay, SEED } from './length.ts'
 import { seeded } from './seeded.ts'
 import { quote } from './shell.ts'
-import { quiet, restartVirtualTime } from './world.ts'
+import { flushPending, restartVirtualTime } from './world.ts'
 
 /** `path` is the number of a property's case. Any other history depends only on its seed. */
 export interface HistoryId {
@@ -65,7 +65,7 @@ export class HistoryTracker {
     } finally {
       this.#running = undefined
       // `close()` may hang after a failure. Without its timers, an idle client never runs again.
-      if (isVirtual) await quiet()
+      if (isVirtual) await flushPending()
       if (isVirtual && !signal.aborted) vi.clearAllTimers()
     }
   }

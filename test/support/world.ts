@@ -13,12 +13,12 @@ import { afterEach, beforeEach, vi } from 'vitest'
 import { seeded } from './seeded.ts'
 
 export interface World {
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   readonly billing: BillingClient
   readonly journal: JournalStore
   readonly events: BillingEvent[]
   /** Creates another client on the same journal and server, like another process, tab or user. */
-  another: (options?: Partial<BillingClientOptions>) => BillingClient
+  anotherClient: (options?: Partial<BillingClientOptions>) => BillingClient
 }
 
 export const BASE_URL = 'https://billing.test/'
@@ -52,15 +52,15 @@ export function restartVirtualTime(): void {
 }
 
 export function setUp(
-  options: { receiver?: ReceiverOptions; client?: Partial<BillingClientOptions>; journal?: JournalStore } = {},
+  options: { fakeApi?: ReceiverOptions; client?: Partial<BillingClientOptions>; journal?: JournalStore } = {},
 ): World {
-  const receiver = createFakeApi(options.receiver)
+  const fakeApi = createFakeApi(options.fakeApi)
   const journal = options.journal ?? memoryJournal()
   const clientOptions: BillingClientOptions = {
     baseUrl: BASE_URL,
     scope: SCOPE,
     journal,
-    fetch: failWhileOffline(receiver.fetch),
+    fetch: failWhileOffline(fakeApi.fetch),
     credentials: { authorization: 'Bearer sk_test' },
     ...options.client,
   }
@@ -68,11 +68,11 @@ export function setUp(
   const events: BillingEvent[] = []
   billing.subscribe((event) => events.push(event))
   return {
-    receiver,
+    fakeApi,
     billing,
     journal,
     events,
-    another: (more = {}) => createBillingClient({ ...clientOptions, ...more }),
+    anotherClient: (more = {}) => createBillingClient({ ...clientOptions, ...more }),
   }
 }
 
@@ -83,13 +83,13 @@ export function failWhileOffline(working: typeof fetch): typeof fetch {
 }
 
 /** Records a manual check that an operation rejected here did not take effect anywhere else. */
-export async function vouch(billing: BillingClient, ref: OperationRef): Promise<void> {
+export async function recordNotApplied(billing: BillingClient, ref: OperationRef): Promise<void> {
   const decision = { source: 'decision', by: 'Ada', why: 'not at the receiver', found: 'not-applied' } as const
   await settled(recordEvidence(billing, ref, decision))
 }
 
 /** Lists the client's journal entries. */
-export async function viewsOf(billing: BillingClient, filter?: EntriesFilter): Promise<EntryView[]> {
+export async function listAllEntries(billing: BillingClient, filter?: EntriesFilter): Promise<EntryView[]> {
   const views: EntryView[] = []
   for await (const view of listEntries(billing, filter)) views.push(view)
   return views
@@ -103,7 +103,7 @@ export async function settled<T>(promise: Promise<T>): Promise<T> {
   })
   watched.catch(() => {})
   for (let round = 0; round < 100_000; round += 1) {
-    await quiet()
+    await flushPending()
     if (isSettled) return await watched
     await vi.advanceTimersToNextTimerAsync()
   }
@@ -111,13 +111,13 @@ export async function settled<T>(promise: Promise<T>): Promise<T> {
 }
 
 /** Runs all pending work without advancing virtual time. */
-export async function quiet(): Promise<void> {
+export async function flushPending(): Promise<void> {
   for (let turn = 0; turn < 12; turn += 1) await new Promise((resolve) => setImmediate(resolve))
 }
 
 /** Advances virtual time by `ms`, running everything that is due. */
-export async function pass(ms: number): Promise<void> {
-  await quiet()
+export async function advanceTime(ms: number): Promise<void> {
+  await flushPending()
   await vi.advanceTimersByTimeAsync(ms)
-  await quiet()
+  await flushPending()
 }

@@ -6,7 +6,7 @@ import type { BillingEvent, Listener } from 'billonce'
 import { instrument, operationContextOf } from 'billonce/opentelemetry'
 import { loseResponse, stall } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, settled, setUp, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
 import { runEventScenario } from '../admin/event-scenario.ts'
 import { createTelemetry, useAsyncContext } from './in-memory-sdk.ts'
 
@@ -183,10 +183,10 @@ test("makes the delivery span a child of the caller's active span", async () => 
 
 test('ends open spans when the client is closed', async () => {
   const seen = createTelemetry()
-  const { billing } = setUp({ receiver: { faults: [stall()] } })
+  const { billing } = setUp({ fakeApi: { faults: [stall()] } })
   instrument(billing, seen)
   const call = billing.charge(coffee, order).catch(() => {})
-  await pass(10)
+  await advanceTime(10)
   expect(seen.spans()).toEqual([])
   expect(seen.begun()).toBe(2)
   await settled(billing.close())
@@ -197,27 +197,27 @@ test('ends open spans when the client is closed', async () => {
 test('ends the delivery span when the caller aborts', async () => {
   const seen = createTelemetry()
   const { billing } = setUp({
-    receiver: { faults: [loseResponse()] },
+    fakeApi: { faults: [loseResponse()] },
     // The caller aborts long before the second attempt.
     client: { retry: { baseDelayMs: 60_000 } },
   })
   instrument(billing, seen)
   const gone = new AbortController()
   const call = billing.charge(coffee, { ...order, signal: gone.signal }).catch(() => {})
-  await pass(10)
+  await advanceTime(10)
   gone.abort()
   await settled(call)
-  await pass(1)
+  await advanceTime(1)
   expect(seen.begun()).toBe(seen.spans().length)
   expect(seen.spans().at(-1)?.attributes).toMatchObject({ 'billonce.state': 'sending', 'billonce.attempts': 1 })
 })
 
 test('stops recording and ends open spans when the returned function is called', async () => {
   const seen = createTelemetry()
-  const { billing } = setUp({ receiver: { faults: [stall({ request: 1 })] } })
+  const { billing } = setUp({ fakeApi: { faults: [stall({ request: 1 })] } })
   const stop = instrument(billing, seen)
   const call = billing.charge(coffee, order)
-  await pass(10)
+  await advanceTime(10)
   stop()
   stop()
   expect(seen.spans().map(({ name }) => name)).toEqual(['attempt charge', 'deliver charge'])
@@ -228,19 +228,19 @@ test('stops recording and ends open spans when the returned function is called',
 
 test('leaves no span open after 1,000 operations', { tags: 'full' }, async () => {
   const seen = createTelemetry()
-  const { billing } = setUp({ receiver: { faults: [loseResponse({ probability: 0.3 })] } })
+  const { billing } = setUp({ fakeApi: { faults: [loseResponse({ probability: 0.3 })] } })
   instrument(billing, seen)
   const calls = Array.from({ length: 1000 }, (_, number) =>
     billing.charge(coffee, { operationId: `order-${number}`, background: number % 2 === 0 }),
   )
   await settled(Promise.allSettled(calls))
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   expect(seen.begun()).toBeGreaterThanOrEqual(2000)
   expect(seen.spans()).toHaveLength(seen.begun())
 })
 
 test('completes a charge even if the tracer and meter throw', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const seen = createTelemetry()
   const throwing = <T extends object>(real: T): T =>
     new Proxy(real, {
@@ -257,7 +257,7 @@ test('completes a charge even if the tracer and meter throw', async () => {
     })
   instrument(billing, { tracer: throwing(seen.tracer), meter: throwing(seen.meter) })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('works without a registered OpenTelemetry SDK', async () => {

@@ -8,13 +8,13 @@ const usage = (of: string) => ({ meter: 'exports', quantity: 1, metadata: { oper
 const item = (key: string, body: unknown = usage(key)) => ({ key, body })
 
 function setUp(options: ReceiverOptions = {}) {
-  const receiver = createFakeApi({ clock: manualClock(), ...options })
-  const ask = (asked: PostOptions) => post(receiver.fetch, { path: 'v1/usage/batch', key: null, ...asked })
+  const fakeApi = createFakeApi({ clock: manualClock(), ...options })
+  const ask = (asked: PostOptions) => post(fakeApi.fetch, { path: 'v1/usage/batch', key: null, ...asked })
   const askFor = async (...items: unknown[]) => {
     const response = await ask({ body: { items } })
     return { status: response.status, ...((await response.json()) as { items?: unknown[]; error?: { code: string } }) }
   }
-  return { receiver, ask, askFor, ledger: receiver.ledger }
+  return { fakeApi, ask, askFor, ledger: fakeApi.ledger }
 }
 
 test('applies and responds to each item separately', async () => {
@@ -47,9 +47,9 @@ test('applies and responds to each item separately', async () => {
 })
 
 test('shares keys between batches and single requests, and compares raw bodies', async () => {
-  const { askFor, ask, receiver } = setUp()
+  const { askFor, ask, fakeApi } = setUp()
   const text = '{ "meter":"a,b]}\\"", "quantity":1.0, "metadata":{"list":[[],{},"]"]} }'
-  await post(receiver.fetch, { path: 'v1/usage', key: 'a', body: text })
+  await post(fakeApi.fetch, { path: 'v1/usage', key: 'a', body: text })
   const again = await ask({ base: 'https://api.test/base', body: `{ "items" : [ {"body" : ${text} , "key":"a"} ] }` })
   expect(await again.json()).toMatchObject({
     // A different base path is a different URL, so the parameters do not match.
@@ -60,7 +60,7 @@ test('shares keys between batches and single requests, and compares raw bodies',
     items: [{ key: 'a', status: 200, headers: { 'idempotent-replayed': 'true' }, body: { id: 'us_000001' } }],
   })
   expect(await askFor(item('a'))).toMatchObject({ items: [{ status: 422 }] })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each<[what: string, asked: PostOptions, status: number, code: string]>([
@@ -105,27 +105,27 @@ test('drops the whole batch on a crash at one item, but does not reapply finishe
 })
 
 test.each([true, false])('reads batch item keys even with a custom keyOf (requiresKey: %s)', async (requiresKey) => {
-  const { askFor, receiver } = setUp({ requiresKey, keyOf: ({ headers }) => headers.get('x-key') ?? undefined })
+  const { askFor, fakeApi } = setUp({ requiresKey, keyOf: ({ headers }) => headers.get('x-key') ?? undefined })
   expect(await askFor(item('a'), item('b'))).toMatchObject({ items: [{ status: 200 }, { status: 200 }] })
   expect(await askFor(item('b'))).toMatchObject({ items: [{ key: 'b', headers: { 'idempotent-replayed': 'true' } }] })
-  const alone = await post(receiver.fetch, {
+  const alone = await post(fakeApi.fetch, {
     path: 'v1/usage',
     key: null,
     headers: { 'x-key': 'a' },
     body: usage('a'),
   })
   expect(await alone.json()).toMatchObject({ id: 'us_000001' })
-  expect(receiver.ledger.effects.map(({ key }) => key)).toEqual(['a', 'b'])
+  expect(fakeApi.ledger.effects.map(({ key }) => key)).toEqual(['a', 'b'])
 })
 
 test('supports batches only for usage and for custom routes with a batchPath', async () => {
-  const { receiver, ask } = setUp({
+  const { fakeApi, ask } = setUp({
     routes: { 'v2/events': { kind: 'event', idPrefix: 'ev_', batchPath: 'v2/events:many' } },
   })
   expect((await ask({ path: 'v1/charges/batch', body: { items: [item('a')] } })).status).toBe(404)
   const response = await ask({ path: 'v2/events:many', body: { items: [item('a')] } })
   expect(await response.json()).toMatchObject({ items: [{ status: 200, body: { id: 'ev_000001' } }] })
-  expect(receiver.paths).toEqual([
+  expect(fakeApi.paths).toEqual([
     'v1/charges',
     'v1/usage',
     'v1/usage/batch',

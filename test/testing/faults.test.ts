@@ -26,10 +26,10 @@ import { charge, post, shortOf, type PostOptions } from './post.ts'
 
 function setUp(faults: Fault[], options: ReceiverOptions = {}) {
   const clock = manualClock()
-  const receiver = createFakeApi({ faults, clock, ...options })
-  const ask = async (asked?: PostOptions) => shortOf(await post(receiver.fetch, asked))
-  const fates = () => receiver.ledger.requests.map(({ did }) => did)
-  return { receiver, clock, ask, fates, ledger: receiver.ledger }
+  const fakeApi = createFakeApi({ faults, clock, ...options })
+  const ask = async (asked?: PostOptions) => shortOf(await post(fakeApi.fetch, asked))
+  const fates = () => fakeApi.ledger.requests.map(({ did }) => did)
+  return { fakeApi, clock, ask, fates, ledger: fakeApi.ledger }
 }
 
 const settle = () => new Promise((resolve) => setTimeout(resolve))
@@ -50,8 +50,8 @@ describe('connection faults', () => {
   })
 
   test('cutBody sends the headers and part of the body, then the stream fails', async () => {
-    const { receiver, ask } = setUp([cutBody({ attempt: 1 })])
-    const answer = await post(receiver.fetch)
+    const { fakeApi, ask } = setUp([cutBody({ attempt: 1 })])
+    const answer = await post(fakeApi.fetch)
     expect(answer.status).toBe(200)
     const reader = answer.body?.getReader()
     expect(new TextDecoder().decode((await reader?.read())?.value)).toBe('{"id":"ch_')
@@ -61,8 +61,8 @@ describe('connection faults', () => {
   })
 
   test('chunked cutBody sends valid JSON, then the stream fails', async () => {
-    const { receiver } = setUp([cutBody({ framing: 'chunked', attempt: 1 })])
-    const answer = await post(receiver.fetch)
+    const { fakeApi } = setUp([cutBody({ framing: 'chunked', attempt: 1 })])
+    const answer = await post(fakeApi.fetch)
     const reader = answer.body?.getReader()
     expect(JSON.parse(new TextDecoder().decode((await reader?.read())?.value))).toMatchObject({ id: 'ch_000001' })
     await expect(reader?.read()).rejects.toThrow(TypeError)
@@ -72,9 +72,9 @@ describe('connection faults', () => {
   })
 
   test.each([true, false])('stall() sends nothing until the client aborts (afterEffect: %s)', async (afterEffect) => {
-    const { receiver, ledger } = setUp([stall({ attempt: 1, afterEffect })])
+    const { fakeApi, ledger } = setUp([stall({ attempt: 1, afterEffect })])
     const giving = new AbortController()
-    const asked = post(receiver.fetch, { signal: giving.signal })
+    const asked = post(fakeApi.fetch, { signal: giving.signal })
     await settle()
     expect(ledger.effects).toHaveLength(afterEffect ? 1 : 0)
     giving.abort('enough')
@@ -83,9 +83,9 @@ describe('connection faults', () => {
   })
 
   test('stall after the headers never sends the body', async () => {
-    const { receiver } = setUp([stall({ after: 'headers' })])
+    const { fakeApi } = setUp([stall({ after: 'headers' })])
     const giving = new AbortController()
-    const answer = await post(receiver.fetch, { signal: giving.signal })
+    const answer = await post(fakeApi.fetch, { signal: giving.signal })
     expect(answer.status).toBe(200)
     // Use a reader, because Chromium's `text()` turns every stream error into a TypeError.
     const read = answer.body?.getReader().read()
@@ -116,8 +116,8 @@ describe('replaced responses', () => {
     ['nothing at all, 204', status(204, { attempt: 1 }), 204, null, 0],
     ['an empty 200', status(200, { attempt: 1, body: '' }), 200, null, 0],
   ] as const)('%s', async (_, fault, code, type, effects) => {
-    const { receiver, ask, ledger } = setUp([fault])
-    const answer = await post(receiver.fetch)
+    const { fakeApi, ask, ledger } = setUp([fault])
+    const answer = await post(fakeApi.fetch)
     expect(answer.status).toBe(code)
     expect(answer.headers.get('content-type')).toBe(type)
     expect(answer.headers.get('retry-after')).toBe(code === 429 ? '2' : null)
@@ -129,15 +129,15 @@ describe('replaced responses', () => {
   test('returns, rejects or follows a redirect according to the redirect option', async () => {
     const to = (code: number) => redirect('/moved/v1/charges', { code, attempt: 1 })
     const manual = setUp([to(307)])
-    const answer = await post(manual.receiver.fetch, { redirect: 'manual' })
+    const answer = await post(manual.fakeApi.fetch, { redirect: 'manual' })
     expect([answer.status, answer.headers.get('location')]).toEqual([307, '/moved/v1/charges'])
-    await expect(post(setUp([to(307)]).receiver.fetch, { redirect: 'error' })).rejects.toThrow(TypeError)
+    await expect(post(setUp([to(307)]).fakeApi.fetch, { redirect: 'error' })).rejects.toThrow(TypeError)
 
     const followed = setUp([to(308)])
-    expect((await post(followed.receiver.fetch)).status).toBe(200)
+    expect((await post(followed.fakeApi.fetch)).status).toBe(200)
     expect(followed.ledger.requests[1]).toMatchObject({ method: 'POST', path: '/moved/v1/charges', key: 'k1' })
     const turned = setUp([to(302)])
-    expect((await post(turned.receiver.fetch)).status).toBe(405)
+    expect((await post(turned.fakeApi.fetch)).status).toBe(405)
     expect(turned.ledger.requests[1]).toMatchObject({ method: 'GET', body: '' })
   })
 })
@@ -155,9 +155,9 @@ describe('server faults', () => {
   )
 
   test('slowConflict() applies the request, responds with 409 for n attempts, then replays', async () => {
-    const { receiver, ask, fates, ledger } = setUp([slowConflict({ attempts: 3, attempt: 1, retryAfterSeconds: 7 })])
+    const { fakeApi, ask, fates, ledger } = setUp([slowConflict({ attempts: 3, attempt: 1, retryAfterSeconds: 7 })])
     for (let at = 0; at < 3; at++) {
-      const answer = await post(receiver.fetch)
+      const answer = await post(fakeApi.fetch)
       expect([answer.status, answer.headers.get('retry-after')]).toEqual([409, '7'])
       expect(ledger.effects).toHaveLength(1)
     }
@@ -166,7 +166,7 @@ describe('server faults', () => {
   })
 
   test('slowConflict responds with 409 until its time is up or the server crashes', async () => {
-    const { receiver, clock, ask } = setUp([slowConflict({ ms: 40_000, attempt: 1 })])
+    const { fakeApi, clock, ask } = setUp([slowConflict({ ms: 40_000, attempt: 1 })])
     for (let at = 0; at < 4; at++) {
       expect(await ask()).toMatchObject({ status: 409 })
       clock.advance(10_000)
@@ -174,10 +174,10 @@ describe('server faults', () => {
     expect(await ask()).toMatchObject({ status: 200, replayed: true })
 
     expect(await ask({ key: 'k2' })).toMatchObject({ status: 409 })
-    expect(receiver.keyState('k2')).toMatchObject({ inProgress: true, recoveryPoint: 'effect-made' })
-    receiver.crash()
+    expect(fakeApi.keyState('k2')).toMatchObject({ inProgress: true, recoveryPoint: 'effect-made' })
+    fakeApi.crash()
     expect(await ask({ key: 'k2' })).toEqual({ status: 200, id: 'ch_000002', replayed: false })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test('delay postpones the response', async () => {
@@ -201,9 +201,9 @@ describe('server faults', () => {
   })
 
   test('wrongReceipt() alters the response and its replay, but not the recorded charge', async () => {
-    const { receiver, ledger } = setUp([wrongReceipt({ attempt: 1, fields: { amount: 1, currency: 'eur' } })])
+    const { fakeApi, ledger } = setUp([wrongReceipt({ attempt: 1, fields: { amount: 1, currency: 'eur' } })])
     for (let at = 0; at < 2; at++) {
-      expect(await (await post(receiver.fetch)).json()).toMatchObject({ id: 'ch_000001', amount: 1, currency: 'eur' })
+      expect(await (await post(fakeApi.fetch)).json()).toMatchObject({ id: 'ch_000001', amount: 1, currency: 'eur' })
     }
     expect(ledger.effects).toMatchObject([{ params: charge, receipt: { amount: 5000 } }])
   })
@@ -215,10 +215,10 @@ describe('server faults', () => {
   ] as const)(
     'a retry after crashAt(%s) resumes from that recovery point',
     async (point, { did, replayed, effectsAtCrash }) => {
-      const { receiver, ask, fates, ledger } = setUp([crashAt(point, { attempt: 1 })])
+      const { fakeApi, ask, fates, ledger } = setUp([crashAt(point, { attempt: 1 })])
       await expect(ask()).rejects.toThrow(TypeError)
       expect(ledger.effects).toHaveLength(effectsAtCrash)
-      expect(receiver.keyState('k1')).toMatchObject({ recoveryPoint: point, inProgress: false })
+      expect(fakeApi.keyState('k1')).toMatchObject({ recoveryPoint: point, inProgress: false })
       expect(await ask({ body: { ...charge, amount: 1 } })).toMatchObject({ status: 422 })
       expect(await ask()).toEqual({ status: 200, id: 'ch_000001', replayed })
       expect(fates()).toEqual(['crashed', 'mismatch', did])
@@ -239,11 +239,11 @@ describe('server faults', () => {
 
 describe('fault targets', () => {
   const hits = async (fault: Fault, asked: PostOptions[]): Promise<boolean[]> => {
-    const { receiver } = setUp([fault])
+    const { fakeApi } = setUp([fault])
     const results: boolean[] = []
     for (const options of asked) {
       results.push(
-        await post(receiver.fetch, options).then(
+        await post(fakeApi.fetch, options).then(
           () => false,
           () => true,
         ),
@@ -288,36 +288,36 @@ describe('fault targets', () => {
   })
 
   test('counts only the requests that the fault was applied to', async () => {
-    const { receiver, ask } = setUp([loseRequest({ attempt: 1 }), loseResponse({ times: 1 })])
+    const { fakeApi, ask } = setUp([loseRequest({ attempt: 1 }), loseResponse({ times: 1 })])
     await expect(ask()).rejects.toThrow(TypeError)
     await expect(ask()).rejects.toThrow(TypeError)
-    expect(receiver.ledger.requests.map(({ faults }) => faults)).toEqual([['lose-request'], ['lose-reply']])
+    expect(fakeApi.ledger.requests.map(({ faults }) => faults)).toEqual([['lose-request'], ['lose-reply']])
   })
 
   test('applies a server fault and a response fault to the same request', async () => {
-    const { receiver, ask } = setUp([
+    const { fakeApi, ask } = setUp([
       savedFailure(500, { attempt: 1 }),
       loseResponse({ attempt: 1 }),
       resetAfter({ attempt: 1 }),
     ])
     await expect(ask()).rejects.toThrow(TypeError)
-    expect(receiver.ledger.requests[0]?.faults).toEqual(['saved-failure', 'lose-reply'])
+    expect(fakeApi.ledger.requests[0]?.faults).toEqual(['saved-failure', 'lose-reply'])
     expect(await ask()).toEqual({ status: 500, code: 'internal_error', replayed: true })
   })
 
   test('allows adding and removing faults at runtime, and sharing one between servers', async () => {
     const lost = loseResponse({ times: 1 })
     for (let at = 0; at < 2; at++) {
-      const { receiver, ask } = setUp([lost])
+      const { fakeApi, ask } = setUp([lost])
       await expect(ask()).rejects.toThrow(TypeError)
       expect((await ask()).status).toBe(200)
       const busy = status(503)
-      receiver.faults.add(busy, status(502))
-      expect((await post(receiver.fetch)).status).toBe(503)
-      receiver.faults.remove(busy)
-      expect((await post(receiver.fetch)).status).toBe(502)
-      receiver.faults.clear()
-      expect(receiver.faults.list).toEqual([])
+      fakeApi.faults.add(busy, status(502))
+      expect((await post(fakeApi.fetch)).status).toBe(503)
+      fakeApi.faults.remove(busy)
+      expect((await post(fakeApi.fetch)).status).toBe(502)
+      fakeApi.faults.clear()
+      expect(fakeApi.faults.list).toEqual([])
       expect((await ask()).status).toBe(200)
     }
   })
@@ -326,14 +326,14 @@ describe('fault targets', () => {
 describe('random faults', () => {
   /** Sends requests with the keys in the given order, and returns the faults that hit each key's attempts. */
   const run = async (fault: Fault, keys: string[]): Promise<Record<string, string[]>> => {
-    const { receiver } = setUp([fault])
+    const { fakeApi } = setUp([fault])
     for (const key of keys) {
-      await post(receiver.fetch, { key })
+      await post(fakeApi.fetch, { key })
         .then((answer) => answer.text())
         .catch(() => {})
     }
     const seen: Record<string, string[]> = {}
-    for (const { key = '', faults } of receiver.ledger.requests) (seen[key] ??= []).push(faults.join())
+    for (const { key = '', faults } of fakeApi.ledger.requests) (seen[key] ??= []).push(faults.join())
     return seen
   }
   const keys = Array.from({ length: 40 }, (_, at) => `key-${at}`)
@@ -362,17 +362,17 @@ describe('random faults', () => {
   )
 
   test('chaos stops at timesPerKey and uses every fault in the mix', async () => {
-    const { receiver } = setUp([chaos({ probability: 1, timesPerKey: 4 })])
+    const { fakeApi } = setUp([chaos({ probability: 1, timesPerKey: 4 })])
     const seen = new Set<string>()
     for (const key of keys) {
-      for (let attempt = 1; attempt <= 4; attempt++) await post(receiver.fetch, { key }).catch(() => {})
-      expect((await post(receiver.fetch, { key })).status).toBe(200)
+      for (let attempt = 1; attempt <= 4; attempt++) await post(fakeApi.fetch, { key }).catch(() => {})
+      expect((await post(fakeApi.fetch, { key })).status).toBe(200)
     }
-    for (const { faults } of receiver.ledger.requests) for (const name of faults) seen.add(name)
+    for (const { faults } of fakeApi.ledger.requests) for (const name of faults) seen.add(name)
     expect([...seen].sort()).toEqual(
       ['cut-body', 'lose-reply', 'lose-request', 'reset-after', 'reset-before', 'slow-conflict', 'status'].sort(),
     )
-    expect(receiver.ledger.effects).toHaveLength(keys.length)
+    expect(fakeApi.ledger.effects).toHaveLength(keys.length)
   })
 
   test('chaos picks only faults whose own target matches', async () => {

@@ -11,25 +11,25 @@ declare module 'vitest' {
 expect.extend(matchers)
 
 test('counts applied writes, not requests', async () => {
-  const receiver = createFakeApi({ faults: [loseResponse({ times: 1 })] })
-  expect(receiver).toHaveNoEffect()
-  await post(receiver.fetch).catch(() => undefined)
-  await post(receiver.fetch)
-  expect(receiver).toHaveOneEffect()
-  expect(receiver).not.toHaveNoEffect()
-  await post(receiver.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
-  expect(receiver).not.toHaveOneEffect()
+  const fakeApi = createFakeApi({ faults: [loseResponse({ times: 1 })] })
+  expect(fakeApi).toHaveNoEffect()
+  await post(fakeApi.fetch).catch(() => undefined)
+  await post(fakeApi.fetch)
+  expect(fakeApi).toHaveOneEffect()
+  expect(fakeApi).not.toHaveNoEffect()
+  await post(fakeApi.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
+  expect(fakeApi).not.toHaveOneEffect()
 })
 
 test('matches an applied write by its fields', async () => {
-  const receiver = createFakeApi()
-  await post(receiver.fetch)
-  await post(receiver.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
-  expect(receiver).toHaveOneEffect({ amount: 5000 })
-  expect(receiver).toHaveOneEffect({ key: 'k2', kind: 'charge', metadata: { operation: 'order-1' } })
-  expect(receiver).toHaveOneEffect({ amount: expect.closeTo(701, -1) })
-  expect(receiver).toHaveNoEffect({ amount: 5000, currency: 'eur' })
-  expect(receiver).toHaveNoEffect({ metadata: { operation: 'order-2' } })
+  const fakeApi = createFakeApi()
+  await post(fakeApi.fetch)
+  await post(fakeApi.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
+  expect(fakeApi).toHaveOneEffect({ amount: 5000 })
+  expect(fakeApi).toHaveOneEffect({ key: 'k2', kind: 'charge', metadata: { operation: 'order-1' } })
+  expect(fakeApi).toHaveOneEffect({ amount: expect.closeTo(701, -1) })
+  expect(fakeApi).toHaveNoEffect({ amount: 5000, currency: 'eur' })
+  expect(fakeApi).toHaveNoEffect({ metadata: { operation: 'order-2' } })
 })
 
 test('counts the writes that the fake Stripe applied', async () => {
@@ -42,11 +42,11 @@ test('counts the writes that the fake Stripe applied', async () => {
 })
 
 test('lists applied writes and keys in a failure message, but no secrets', async () => {
-  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
+  const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
   const body = { ...charge, payment_method: 'pm_secret' }
-  await post(receiver.fetch, { body, token: 'sk_secret' }).catch(() => undefined)
-  await post(receiver.fetch, { body, token: 'sk_secret', key: 'k2' }).catch(() => undefined)
-  const { pass, message } = matchers.toHaveOneEffect(receiver, { amount: 5000, payment_method: 'pm_secret' })
+  await post(fakeApi.fetch, { body, token: 'sk_secret' }).catch(() => undefined)
+  await post(fakeApi.fetch, { body, token: 'sk_secret', key: 'k2' }).catch(() => undefined)
+  const { pass, message } = matchers.toHaveOneEffect(fakeApi, { amount: 5000, payment_method: 'pm_secret' })
   expect(pass).toBe(false)
   expect(message()).toMatchInlineSnapshot(`
     "Expected one effect with { amount: 5000, payment_method: … }. Found 2.

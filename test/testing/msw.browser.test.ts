@@ -25,11 +25,11 @@ afterAll(() => worker.stop())
 function setUp(options?: ReceiverOptions) {
   // The test server's own origin, so that a request that msw misses goes nowhere else.
   const baseUrl = `${location.origin}/billing`
-  const receiver = createFakeApi(options)
-  worker.resetHandlers(...handlers(receiver, { baseUrl }))
+  const fakeApi = createFakeApi(options)
+  worker.resetHandlers(...handlers(fakeApi, { baseUrl }))
   const billing = createBillingClient({ baseUrl, scope: 'shop', journal: memoryJournal(), retry: { baseDelayMs: 1 } })
   onTestFinished(() => billing.close())
-  return { billing, ledger: receiver.ledger }
+  return { billing, ledger: fakeApi.ledger }
 }
 
 test('retries a lost response with the same key and body', async () => {

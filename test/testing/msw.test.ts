@@ -9,9 +9,9 @@ import Stripe from 'stripe'
 import { OPAQUE_PING } from '../../src/core/transport/connectivity.ts'
 import { post, shortOf } from './post.ts'
 
-const receiver = createFakeApi()
+const fakeApi = createFakeApi()
 const server = setupServer(
-  ...handlers(receiver, { baseUrl: 'https://api.test/base/' }),
+  ...handlers(fakeApi, { baseUrl: 'https://api.test/base/' }),
   http.get('https://api.test/base/v1/other', () => HttpResponse.text('yours')),
 )
 const base = 'https://api.test/base'
@@ -19,7 +19,7 @@ const base = 'https://api.test/base'
 beforeEach(() => server.listen({ onUnhandledFrame: 'error' }))
 afterEach(() => {
   server.close()
-  receiver.reset()
+  fakeApi.reset()
 })
 
 test('handles only requests under baseUrl', async () => {
@@ -30,24 +30,24 @@ test('handles only requests under baseUrl', async () => {
   vi.spyOn(console, 'error').mockImplementation(() => {})
   await expect(fetch('https://elsewhere.test/v1/charges')).rejects.toThrow(TypeError)
   vi.restoreAllMocks()
-  expect(receiver.ledger.requests).toHaveLength(3)
+  expect(fakeApi.ledger.requests).toHaveLength(3)
 })
 
 test('matches any host without a baseUrl', async () => {
-  server.use(...handlers(receiver))
+  server.use(...handlers(fakeApi))
   expect((await post(fetch, { base: 'https://elsewhere.test' })).status).toBe(200)
 })
 
 test.each([{ baseUrl: base }, {}])('responds to the network probe, outside the ledger, with %j', async (options) => {
-  server.resetHandlers(...handlers(receiver, options))
-  receiver.faults.add(resetBefore())
+  server.resetHandlers(...handlers(fakeApi, options))
+  fakeApi.faults.add(resetBefore())
   expect((await fetch(`${base}/`, { ...OPAQUE_PING, cache: 'no-store' })).status).toBe(204)
-  expect(receiver.ledger.requests).toEqual([])
+  expect(fakeApi.ledger.requests).toEqual([])
 })
 
 test('surfaces faults as real network failures', async () => {
   const complaints = vi.spyOn(console, 'error')
-  receiver.faults.add(
+  fakeApi.faults.add(
     loseResponse({ attempt: 1 }),
     resetBefore({ attempt: 2 }),
     cutBody({ attempt: 3 }),
@@ -66,15 +66,15 @@ test('surfaces faults as real network failures', async () => {
   expect((await post(fetch, { base })).status).toBe(204)
   for (let at = 0; at < 2; at++) {
     const client = new AbortController()
-    const received = receiver.ledger.requests.length
+    const received = fakeApi.ledger.requests.length
     const stalled = post(fetch, { base, signal: client.signal }).then((answer) => answer.text())
-    await expect.poll(() => receiver.ledger.requests.length).toBe(received + 1)
+    await expect.poll(() => fakeApi.ledger.requests.length).toBe(received + 1)
 
     setTimeout(() => client.abort(), 100)
     await expect(stalled).rejects.toThrow('aborted')
   }
   expect(await shortOf(await post(fetch, { base }))).toMatchObject({ status: 200, replayed: true })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(complaints).not.toHaveBeenCalled()
 })
 

@@ -5,9 +5,9 @@ import { charge, post, shortOf, type PostOptions } from './post.ts'
 
 function setUp(options: ReceiverOptions = {}) {
   const clock = manualClock()
-  const receiver = createFakeApi({ clock, ...options })
-  const ask = async (asked?: PostOptions) => shortOf(await post(receiver.fetch, asked))
-  return { receiver, clock, ask, ledger: receiver.ledger }
+  const fakeApi = createFakeApi({ clock, ...options })
+  const ask = async (asked?: PostOptions) => shortOf(await post(fakeApi.fetch, asked))
+  return { fakeApi, clock, ask, ledger: fakeApi.ledger }
 }
 
 /** Lets all pending microtasks run. */
@@ -26,17 +26,17 @@ describe('idempotency keys', () => {
   })
 
   test('replays the stored status and body for a finished key, with the replay header', async () => {
-    const { receiver, clock } = setUp()
-    const first = await post(receiver.fetch)
+    const { fakeApi, clock } = setUp()
+    const first = await post(fakeApi.fetch)
     clock.advance(5000)
-    const again = await post(receiver.fetch)
+    const again = await post(fakeApi.fetch)
     expect(again.headers.get('idempotent-replayed')).toBe('true')
     expect(first.headers.get('idempotent-replayed')).toBeNull()
     expect(again.status).toBe(first.status)
     expect(await again.text()).toBe(await first.text())
     expect(Date.parse(again.headers.get('date') ?? '') - Date.parse(first.headers.get('date') ?? '')).toBe(5000)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(receiver.ledger.requests[1]?.did).toBe('replayed')
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.requests[1]?.did).toBe('replayed')
   })
 
   test('replays a decline', async () => {
@@ -49,9 +49,9 @@ describe('idempotency keys', () => {
   })
 
   test('frees the key after a decline if keepsRejections is false', async () => {
-    const { ask, receiver } = setUp({ keepsRejections: false })
+    const { ask, fakeApi } = setUp({ keepsRejections: false })
     await ask({ body: { ...charge, paymentMethod: 'pm_declined' } })
-    expect(receiver.keyState('k1')).toBeUndefined()
+    expect(fakeApi.keyState('k1')).toBeUndefined()
     expect(await ask()).toMatchObject({ status: 200, replayed: false })
   })
 
@@ -74,18 +74,18 @@ describe('idempotency keys', () => {
   })
 
   test('responds with 409 to a key in progress, or 422 if the parameters differ', async () => {
-    const { ask, clock, receiver } = setUp({ latencyMs: 1000, busyRetryAfterSeconds: 3 })
+    const { ask, clock, fakeApi } = setUp({ latencyMs: 1000, busyRetryAfterSeconds: 3 })
     const first = ask()
     await settle()
-    expect(receiver.keyState('k1')).toMatchObject({ recoveryPoint: 'started', inProgress: true })
-    const busy = await post(receiver.fetch)
+    expect(fakeApi.keyState('k1')).toMatchObject({ recoveryPoint: 'started', inProgress: true })
+    const busy = await post(fakeApi.fetch)
     expect(busy.headers.get('retry-after')).toBe('3')
     expect(await shortOf(busy)).toEqual({ status: 409, code: 'idempotency_key_in_progress', replayed: false })
     expect(await ask({ body: { ...charge, amount: 1 } })).toMatchObject({ status: 422 })
     clock.advance(1000)
     expect(await first).toMatchObject({ status: 200, replayed: false })
     expect(await ask()).toMatchObject({ status: 200, replayed: true })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('applies fifty concurrent duplicate requests once, with or without latency', async () => {
@@ -176,13 +176,13 @@ describe('accounts', () => {
   })
 
   test('maps several tokens to one account, and rejects an unknown token before the key lookup', async () => {
-    const { ask, ledger, receiver } = setUp({ accounts: { old: 'A', new: 'A' } })
+    const { ask, ledger, fakeApi } = setUp({ accounts: { old: 'A', new: 'A' } })
     await ask({ token: 'old' })
     expect(await ask({ token: 'new' })).toMatchObject({ replayed: true })
     for (const token of ['stranger', 'constructor']) {
       expect(await ask({ token, key: 'k2' })).toEqual({ status: 401, code: 'unauthorized', replayed: false })
     }
-    expect(receiver.keyState('k2')).toBeUndefined()
+    expect(fakeApi.keyState('k2')).toBeUndefined()
     expect(ledger.effectsOf({ account: 'A' })).toHaveLength(1)
   })
 
@@ -213,17 +213,17 @@ describe('validation before the key lookup', () => {
     ],
     ['credits', { path: 'v1/credits/consume', body: { amount: 0 } }, 400, 'parameter_invalid'],
   ] as const)('rejects %s and stores nothing', async (_, asked, status, code) => {
-    const { ask, receiver } = setUp()
+    const { ask, fakeApi } = setUp()
     expect(await ask(asked)).toEqual({ status, code, replayed: false })
     expect(await ask(asked)).toEqual({ status, code, replayed: false })
-    expect(receiver.ledger.requests.map(({ did }) => did)).toEqual(['invalid', 'invalid'])
-    expect(receiver.keyState('k1')).toBeUndefined()
+    expect(fakeApi.ledger.requests.map(({ did }) => did)).toEqual(['invalid', 'invalid'])
+    expect(fakeApi.keyState('k1')).toBeUndefined()
     expect(await ask()).toMatchObject({ status: 200, replayed: false })
   })
 
   test('honours invalidStatus and errorFormat', async () => {
-    const { receiver } = setUp({ invalidStatus: 422, errorFormat: 'problem-details' })
-    const answer = await post(receiver.fetch, { body: { ...charge, amount: 0 } })
+    const { fakeApi } = setUp({ invalidStatus: 422, errorFormat: 'problem-details' })
+    const answer = await post(fakeApi.fetch, { body: { ...charge, amount: 0 } })
     expect(answer.headers.get('content-type')).toBe('application/problem+json')
     expect(await answer.json()).toMatchObject({ status: 422, code: 'parameter_invalid' })
   })
@@ -231,12 +231,12 @@ describe('validation before the key lookup', () => {
 
 describe('a crash', () => {
   test('drops the request in flight, and a retry resumes from the durable state', async () => {
-    const { receiver, clock, ask, ledger } = setUp({ latencyMs: 1000 })
+    const { fakeApi, clock, ask, ledger } = setUp({ latencyMs: 1000 })
     const first = ask()
     await settle()
-    receiver.crash()
+    fakeApi.crash()
     await expect(first).rejects.toThrow(TypeError)
-    expect(receiver.keyState('k1')).toMatchObject({ recoveryPoint: 'started', inProgress: false })
+    expect(fakeApi.keyState('k1')).toMatchObject({ recoveryPoint: 'started', inProgress: false })
     expect(ledger.effects).toHaveLength(0)
     const second = ask()
     await settle()
@@ -247,10 +247,10 @@ describe('a crash', () => {
   })
 
   test('does not let a crashed request finish alongside its retry', async () => {
-    const { receiver, clock, ask, ledger } = setUp({ latencyMs: 1000 })
+    const { fakeApi, clock, ask, ledger } = setUp({ latencyMs: 1000 })
     const first = ask()
     await settle()
-    receiver.crash()
+    fakeApi.crash()
     const second = ask()
     await expect(first).rejects.toThrow(TypeError)
     await settle()
@@ -261,10 +261,10 @@ describe('a crash', () => {
   })
 
   test('also drops requests without a key', async () => {
-    const { receiver, clock, ask, ledger } = setUp({ latencyMs: 1000, requiresKey: false })
+    const { fakeApi, clock, ask, ledger } = setUp({ latencyMs: 1000, requiresKey: false })
     const first = ask({ key: null })
     await settle()
-    receiver.crash()
+    fakeApi.crash()
     clock.advance(1000)
     await expect(first).rejects.toThrow(TypeError)
     expect(ledger.effects).toHaveLength(0)
@@ -273,9 +273,9 @@ describe('a crash', () => {
 
 describe('routes', () => {
   test('returns the amount and status of a charge', async () => {
-    const { receiver, ledger } = setUp()
+    const { fakeApi, ledger } = setUp()
     const bodyOf = async (paymentMethod: string, key: string): Promise<unknown> =>
-      (await post(receiver.fetch, { key, body: { ...charge, paymentMethod } })).json()
+      (await post(fakeApi.fetch, { key, body: { ...charge, paymentMethod } })).json()
     expect(await bodyOf('pm_1', 'a')).toMatchObject({ amount: 5000, currency: 'usd', status: 'succeeded' })
     expect(await bodyOf('pm_requires_action', 'b')).toMatchObject({
       status: 'requires_action',
@@ -287,10 +287,10 @@ describe('routes', () => {
   })
 
   test('sums usage exactly, per meter', async () => {
-    const { receiver } = setUp()
+    const { fakeApi } = setUp()
     const standingOf = async (key: string, quantity: unknown, meter = 'gb'): Promise<unknown> =>
       (
-        (await (await post(receiver.fetch, { path: 'v1/usage', key, body: { meter, quantity } })).json()) as {
+        (await (await post(fakeApi.fetch, { path: 'v1/usage', key, body: { meter, quantity } })).json()) as {
           standing: unknown
         }
       ).standing
@@ -301,16 +301,16 @@ describe('routes', () => {
   })
 
   test('consumes credits once per key, and never below zero', async () => {
-    const { ask, receiver } = setUp({ credits: 100 })
+    const { ask, fakeApi } = setUp({ credits: 100 })
     const spend = { path: 'v1/credits/consume', body: { amount: 60 } }
-    expect(await (await post(receiver.fetch, spend)).json()).toMatchObject({ balance: 40 })
-    expect(await (await post(receiver.fetch, spend)).json()).toMatchObject({ balance: 40 })
+    expect(await (await post(fakeApi.fetch, spend)).json()).toMatchObject({ balance: 40 })
+    expect(await (await post(fakeApi.fetch, spend)).json()).toMatchObject({ balance: 40 })
     expect(await ask({ ...spend, key: 'k2' })).toMatchObject({ status: 402, code: 'insufficient_credits' })
     expect(await ask({ ...spend, key: 'k3', body: { amount: 60, account: 'other' } })).toMatchObject({ status: 200 })
   })
 
   test('serves custom routes, including form bodies', async () => {
-    const { ask, receiver, ledger } = setUp({
+    const { ask, fakeApi, ledger } = setUp({
       routes: {
         'v1/payment_intents': { kind: 'intent', idPrefix: 'pi_' },
         'v1/seats': {
@@ -335,7 +335,7 @@ describe('routes', () => {
     expect(ledger.effectsOf({ name: 'order-7' })).toHaveLength(1)
 
     const seat = { path: 'v1/seats', method: 'PUT', key: 'k2' }
-    expect(await (await post(receiver.fetch, { ...seat, body: { seats: 2 } })).json()).toEqual({
+    expect(await (await post(fakeApi.fetch, { ...seat, body: { seats: 2 } })).json()).toEqual({
       id: 'seat_000002',
       name: 'seat of seat_000002',
     })
@@ -367,22 +367,22 @@ describe('routes', () => {
 
 describe('fetch', () => {
   test('accepts a Request, a URL or a string', async () => {
-    const { receiver } = setUp()
+    const { fakeApi } = setUp()
     const init = { method: 'POST', headers: { 'idempotency-key': 'k1' }, body: JSON.stringify(charge) }
     for (const url of ['https://api.test/v1/charges?x=1', 'https://other.test/base/v1/charges']) {
-      expect((await receiver.fetch(new Request(url, init))).ok).toBe(true)
-      receiver.reset()
-      expect((await receiver.fetch(new URL(url), init)).ok).toBe(true)
-      receiver.reset()
+      expect((await fakeApi.fetch(new Request(url, init))).ok).toBe(true)
+      fakeApi.reset()
+      expect((await fakeApi.fetch(new URL(url), init)).ok).toBe(true)
+      fakeApi.reset()
     }
   })
 
   test('sends nothing if already aborted; on a later abort, rejects with the reason and keeps processing', async () => {
-    const { receiver, clock, ledger } = setUp({ latencyMs: 1000 })
-    await expect(post(receiver.fetch, { signal: AbortSignal.abort('gone') })).rejects.toBe('gone')
+    const { fakeApi, clock, ledger } = setUp({ latencyMs: 1000 })
+    await expect(post(fakeApi.fetch, { signal: AbortSignal.abort('gone') })).rejects.toBe('gone')
     expect(ledger.requests).toHaveLength(0)
     const giving = new AbortController()
-    const asked = post(receiver.fetch, { signal: giving.signal })
+    const asked = post(fakeApi.fetch, { signal: giving.signal })
     await settle()
     giving.abort('enough')
     await expect(asked).rejects.toBe('enough')
@@ -392,11 +392,11 @@ describe('fetch', () => {
   })
 
   test('leaves no listener on a long-lived signal', async () => {
-    const { receiver } = setUp()
+    const { fakeApi } = setUp()
     const { signal } = new AbortController()
     const added = vi.spyOn(signal, 'addEventListener')
     const removed = vi.spyOn(signal, 'removeEventListener')
-    for (let at = 0; at < 20; at++) await receiver.fetch('https://api.test/v1/charges', { method: 'POST', signal })
+    for (let at = 0; at < 20; at++) await fakeApi.fetch('https://api.test/v1/charges', { method: 'POST', signal })
     await settle()
     const ours = added.mock.calls.filter(([, listener]) => removed.mock.calls.some(([, gone]) => gone === listener))
     expect(ours).toHaveLength(20)
@@ -405,25 +405,25 @@ describe('fetch', () => {
 
 describe('reset', () => {
   test('clears keys, effects and faults, and restores balances', async () => {
-    const { ask, receiver } = setUp({ credits: 10 })
+    const { ask, fakeApi } = setUp({ credits: 10 })
     const spend = { path: 'v1/credits/consume', body: { amount: 10 } }
     await ask(spend)
-    receiver.reset()
-    expect(receiver.ledger.requests).toHaveLength(0)
+    fakeApi.reset()
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     expect(await ask(spend)).toEqual({ status: 200, id: 'cr_000001', replayed: false })
-    expect(receiver.ledger.requests[0]).toMatchObject({ number: 1, attempt: 1 })
+    expect(fakeApi.ledger.requests[0]).toMatchObject({ number: 1, attempt: 1 })
   })
 
   test('forgetKeys keeps the ledger', async () => {
-    const { ask, receiver } = setUp()
+    const { ask, fakeApi } = setUp()
     await ask()
     await ask({ key: 'k2' })
-    receiver.forgetKeys('k1')
+    fakeApi.forgetKeys('k1')
     await ask()
     await ask({ key: 'k2' })
-    expect(receiver.ledger.effects).toHaveLength(3)
-    receiver.forgetKeys()
-    expect(receiver.keyState('k2')).toBeUndefined()
+    expect(fakeApi.ledger.effects).toHaveLength(3)
+    fakeApi.forgetKeys()
+    expect(fakeApi.keyState('k2')).toBeUndefined()
   })
 })
 

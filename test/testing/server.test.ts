@@ -25,11 +25,11 @@ afterEach(async () => {
 })
 
 async function setUp(faults: Fault[] = [], options: ServerOptions = {}) {
-  const receiver = createFakeApi({ faults })
-  const server = await startServer(receiver, options)
+  const fakeApi = createFakeApi({ faults })
+  const server = await startServer(fakeApi, options)
   running.push(server)
   const ask = (asked: PostOptions = {}) => post(fetch, { base: server.url, ...asked })
-  return { receiver, server, ask, ledger: receiver.ledger }
+  return { fakeApi, server, ask, ledger: fakeApi.ledger }
 }
 
 /** Returns the socket error code, which undici reports as the cause of its TypeError. */
@@ -59,32 +59,32 @@ async function askBare(port: number, key: string): Promise<{ text: string; end: 
 
 describe('over HTTP', () => {
   test('responds as it does in memory, and keeps its state across server restarts', async () => {
-    const { receiver, server, ask, ledger } = await setUp()
+    const { fakeApi, server, ask, ledger } = await setUp()
     expect(await shortOf(await ask())).toEqual({ status: 200, id: 'ch_000001', replayed: false })
     expect(await shortOf(await ask())).toEqual({ status: 200, id: 'ch_000001', replayed: true })
     const { port } = server
     await server.close()
     await expect(ask()).rejects.toThrow(TypeError)
-    running.push(await startServer(receiver, { port }))
+    running.push(await startServer(fakeApi, { port }))
     expect(await shortOf(await ask())).toMatchObject({ replayed: true })
     expect(ledger.effects).toHaveLength(1)
     expect(ledger.requests[0]?.body).toBe(JSON.stringify(charge))
   })
 
   test('applies fifty concurrent requests with the same idempotency key once', async () => {
-    const receiver = createFakeApi({ faults: [delay(50, { attempt: 1 })] })
+    const fakeApi = createFakeApi({ faults: [delay(50, { attempt: 1 })] })
     const client = new AbortController()
     await using server = await startServer({
       // Only now, because on a busy machine a timer could fire before the request was sent.
       handle(received) {
         client.abort()
-        return receiver.handle(received)
+        return fakeApi.handle(received)
       },
     })
     const ask = (asked: PostOptions = {}) => post(fetch, { base: server.url, ...asked })
 
     await expect(ask({ signal: client.signal })).rejects.toThrow('aborted')
-    await expect.poll(() => receiver.ledger.effects.length).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length).toBe(1)
     expect(await shortOf(await ask())).toMatchObject({ replayed: true })
   })
 })

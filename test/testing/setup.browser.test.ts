@@ -4,10 +4,10 @@ import { createFakeApi, type Receiver } from 'billonce/testing'
 import { expect, test } from 'vitest'
 
 async function payOrder(): Promise<Receiver> {
-  const receiver = createFakeApi()
-  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })
+  const fakeApi = createFakeApi()
+  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: fakeApi.fetch })
   await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-1' })
-  return receiver
+  return fakeApi
 }
 
 test('the setup file isolates journals, so an order from an earlier test file is charged again', async () => {

@@ -6,7 +6,7 @@ import { InvalidInputError } from 'billonce'
 import { fetchInBatches, standardBatches } from 'billonce/batch'
 import type { BatchOptions, BatchRules } from 'billonce/batch'
 import { describe, expect, test, vi } from 'vitest'
-import { pass, quiet, virtualTime } from '../support/world.ts'
+import { advanceTime, flushPending, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -84,7 +84,7 @@ function setUp(answer: Answer = takeAll, options: BatchOptions = {}, rules: Batc
         return 'lost'
       }
     })
-    await pass(1000)
+    await advanceTime(1000)
     return await Promise.all(words)
   }
   return { wire, inBatches, send, told }
@@ -94,7 +94,7 @@ describe('grouping requests into batches', () => {
   test('batches requests made within maxWaitMs, and returns a response for each', async () => {
     const { wire, send, told } = setUp()
     const first = send('a')
-    await pass(1)
+    await advanceTime(1)
     const second = send('b')
     expect(await told(first, second)).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}'])
     expect(wire).toMatchObject([{ url: URL_OF_MANY, keys: ['a', 'b'] }])
@@ -110,7 +110,7 @@ describe('grouping requests into batches', () => {
   test('sends a request unbatched if no other arrives within maxWaitMs', async () => {
     const { wire, send, told } = setUp()
     const first = send('a')
-    await pass(3)
+    await advanceTime(3)
     expect(await told(first, send('b'))).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}'])
     expect(wire).toMatchObject([
       { url: URL_OF_ONE, keys: ['a'], init: { headers: { 'idempotency-key': 'a' } } },
@@ -180,11 +180,11 @@ describe('grouping requests into batches', () => {
       headers: { 'content-type': type, 'idempotency-key': 'a' },
     })
     void inBatches(url, own)
-    await quiet()
+    await flushPending()
     expect(wire).toHaveLength(1)
     expect(wire[0]?.[0]).toBe(url)
     expect(wire[0]?.[1]).toBe(own)
-    await pass(10)
+    await advanceTime(10)
   })
 
   test('passes a Request object through unchanged', async () => {
@@ -206,15 +206,15 @@ describe('grouping requests into batches', () => {
       }),
     )
     const first = [send('a'), send('b'), send('a')]
-    await pass(10)
+    await advanceTime(10)
     const second = [send('a'), send('c'), send('d'), send('b')]
-    await pass(10)
+    await advanceTime(10)
     expect(wire.map(({ keys }) => keys)).toEqual([['a'], ['a', 'b'], ['a'], ['b'], ['c', 'd']])
     answers[0]?.()
     expect(await told(...first)).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}', '200 {"id":"us_a"}'])
     // The first batch has ended, so its keys can be batched again.
     const third = [send('a'), send('b')]
-    await pass(10)
+    await advanceTime(10)
     expect(wire.at(-1)?.keys).toEqual(['a', 'b'])
     for (const answer of answers) answer()
     await told(...second, ...third)
@@ -223,7 +223,7 @@ describe('grouping requests into batches', () => {
   test('sends a batch as soon as it reaches maxItems or maxBytes', async () => {
     const { wire, send, told } = setUp(takeAll, { maxItems: 3 })
     const replies = ['a', 'b', 'c', 'd', 'e'].map((key) => send(key))
-    await quiet()
+    await flushPending()
     expect(wire.map(({ keys }) => keys)).toEqual([['a', 'b', 'c']])
     await told(...replies)
     expect(wire.map(({ keys }) => keys)).toEqual([
@@ -269,7 +269,7 @@ describe('aborting batched requests', () => {
     const gone = new AbortController()
     const first = send('a', { signal: gone.signal })
     const second = send('b')
-    await pass(10)
+    await advanceTime(10)
     gone.abort('timeout')
     await expect(first).rejects.toBe('timeout')
     expect(wire[0]?.init.signal?.aborted).toBe(false)
@@ -285,7 +285,7 @@ describe('aborting batched requests', () => {
     const { wire, send, told } = setUp((seen) => (isStuck ? new Promise<Response>(() => {}) : takeAll(seen)))
     const [one, other] = [new AbortController(), new AbortController()]
     const replies = told(send('a', { signal: one.signal }), send('b', { signal: other.signal }))
-    await pass(10)
+    await advanceTime(10)
     one.abort()
     expect(wire[0]?.init.signal?.aborted).toBe(false)
     other.abort()
@@ -334,7 +334,7 @@ describe('aborting batched requests', () => {
     }
     expect(getEventListeners(stop.signal, 'abort')).toEqual([])
     expect(vi.getTimerCount()).toBe(0)
-    await quiet()
+    await flushPending()
     collect()
     expect(items.filter((item) => item.deref() !== undefined).length).toBeLessThan(10)
   })
@@ -502,7 +502,7 @@ describe('splitting a batch response into item responses', () => {
     })
     const { wire, send, told } = setUp(batches(() => new Response(body, { status: 400 })))
     const replies = [send('a'), send('b')]
-    await pass(100)
+    await advanceTime(100)
     expect(wire).toHaveLength(1)
     end()
     expect(await told(...replies)).toEqual(['lost', 'lost'])
@@ -565,7 +565,7 @@ describe('splitting a batch response into item responses', () => {
     })
     const { send } = setUp(batches(() => new Response(blanks)))
     const all = Promise.allSettled([send('a'), send('b')])
-    await pass(2)
+    await advanceTime(2)
     expect((await all).map((one) => one.status)).toEqual(['rejected', 'rejected'])
     expect(isClosed).toBe(true)
   })
@@ -673,7 +673,7 @@ test('supports custom rules with their own paths, key header and content type', 
       headers: { 'content-type': 'application/json', 'x-key': key },
     })
   const replies = [send('a'), send('b')]
-  await pass(10)
+  await advanceTime(10)
   for (const reply of replies) expect(await (await reply).text()).toBe('{"id":"taken"}')
   expect(wire).toMatchObject([
     [
@@ -704,11 +704,11 @@ test.each([
     const { send, wire } = setUp(takeAll, options)
     const together = (name: string, length: number) =>
       Promise.all(Array.from({ length }, (_, nth) => send(`${name}-${nth}`)))
-    await Promise.all([together('before', before), pass(2)])
+    await Promise.all([together('before', before), advanceTime(2)])
     const replies = together('now', now)
-    await quiet()
+    await flushPending()
     expect(wire).toHaveLength(1 + atOnce)
-    await Promise.all([replies, pass(2)])
+    await Promise.all([replies, advanceTime(2)])
     expect(wire.map(({ keys }) => keys.length)).toEqual([before, now])
   },
 )

@@ -10,7 +10,7 @@ import { chaos, cutBody, delay, loseRequest, loseResponse, resetAfter, savedFail
 import type { Fault, LedgerRequest, Receiver, ReceiverOptions, Route, StatusOptions } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { casesOfRun } from '../support/length.ts'
-import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../support/world.ts'
+import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()
@@ -26,20 +26,20 @@ interface BatchWorld extends World {
 function setUpBatches(
   receiverOptions: ReceiverOptions = {},
   client: Partial<BillingClientOptions> = {},
-  options: BatchOptions & { between?: (receiver: Receiver) => typeof fetch } = {},
+  options: BatchOptions & { between?: (fakeApi: Receiver) => typeof fetch } = {},
 ): BatchWorld {
   const { between, ...batchOptions } = options
   const atReceiver: typeof fetch = async (input, init) =>
-    await (between?.(world.receiver) ?? world.receiver.fetch)(input, init)
+    await (between?.(world.fakeApi) ?? world.fakeApi.fetch)(input, init)
   const inBatches = fetchInBatches(standardBatches(), { ...batchOptions, fetch: atReceiver })
   const own = { fetch: inBatches, concurrency: 100, ...client }
-  const world: World = setUp({ receiver: receiverOptions, client: own })
-  const { receiver, another } = world
+  const world: World = setUp({ fakeApi: receiverOptions, client: own })
+  const { fakeApi, anotherClient } = world
   return {
     ...world,
-    anotherInBatches: (more = {}) => another({ ...own, ...more }),
+    anotherInBatches: (more = {}) => anotherClient({ ...own, ...more }),
     wire: () => {
-      const { requests } = receiver.ledger
+      const { requests } = fakeApi.ledger
       return requests
         .filter((request) => request.batch === undefined)
         .map((request) => ({ path: request.path, items: requests.filter(({ batch }) => batch === request.number) }))
@@ -81,14 +81,14 @@ const bodyOf = (init: RequestInit | undefined): string => init?.body as string
 /** A server that rejects the whole batch if one item is invalid, as some metering services do. */
 const asOne =
   (refusal: () => Response) =>
-  (receiver: Receiver): typeof fetch =>
+  (fakeApi: Receiver): typeof fetch =>
   async (input, init) =>
     (input as string).endsWith('/batch') && bodyOf(init).includes('unknown')
       ? refusal()
-      : await receiver.fetch(input, init)
+      : await fakeApi.fetch(input, init)
 
 test('sends concurrent calls in one batch, and gives each its own outcome', async () => {
-  const { billing, receiver, wire } = setUpBatches({ routes: choosy })
+  const { billing, fakeApi, wire } = setUpBatches({ routes: choosy })
   const outcomes = await settled(
     Promise.all([
       record(billing, 1),
@@ -102,18 +102,18 @@ test('sends concurrent calls in one batch, and gives each its own outcome', asyn
     { status: 'succeeded', attempts: 1, receipt: { id: 'us_000002' } },
   ])
   expect(wire()).toMatchObject([{ path: '/v1/usage/batch', items: [{}, {}, {}] }])
-  expectOnce(receiver, 2)
+  expectOnce(fakeApi, 2)
 })
 
 test('batches awaited calls regardless of the concurrency option', async () => {
-  const { billing, receiver, wire } = setUpBatches({}, { concurrency: 1 })
+  const { billing, fakeApi, wire } = setUpBatches({}, { concurrency: 1 })
   await settled(Promise.all(numbers(50).map((number) => record(billing, number))))
   expect(wire().map(({ items }) => items.length)).toEqual([50])
-  expectOnce(receiver, 50)
+  expectOnce(fakeApi, 50)
 })
 
 test('batches background writes up to the concurrency limit', { tags: 'full' }, async () => {
-  const { billing, receiver, wire } = setUpBatches()
+  const { billing, fakeApi, wire } = setUpBatches()
   await settled(
     Promise.all(
       numbers(400).map((number) =>
@@ -122,19 +122,19 @@ test('batches background writes up to the concurrency limit', { tags: 'full' }, 
     ),
   )
   billing.start()
-  await pass(10_000)
-  expectOnce(receiver, 400)
+  await advanceTime(10_000)
+  expectOnce(fakeApi, 400)
   // Background delivery starts with one request at a time, and adds one with each response.
   expect(wire().length).toBeLessThan(20)
   await billing.close()
 })
 
 test('retries every item with its own key after a lost batch response', async () => {
-  const { billing, receiver, wire } = setUpBatches({ faults: [loseResponse({ ...OF_BATCHES, times: 1 })] })
+  const { billing, fakeApi, wire } = setUpBatches({ faults: [loseResponse({ ...OF_BATCHES, times: 1 })] })
   const outcomes = await settled(Promise.all(numbers(20).map((number) => record(billing, number))))
   expect(outcomes.every(({ status, attempts }) => status === 'succeeded' && attempts === 2)).toBe(true)
   expect(wire()[0]?.items).toHaveLength(20)
-  expectOnce(receiver, 20)
+  expectOnce(fakeApi, 20)
 })
 
 test.each<[what: string, fault: Fault]>([
@@ -150,10 +150,10 @@ test.each<[what: string, fault: Fault]>([
   ['answered with an unrelated 200', status(200, { ...OF_BATCHES, times: 2, afterEffect: true })],
   ['applied, but rejected by a gateway', status(400, { ...OF_BATCHES, times: 2, afterEffect: true })],
 ])('applies each item once if the batch is %s', async (_what, fault) => {
-  const { billing, receiver } = setUpBatches({ faults: [fault] })
+  const { billing, fakeApi } = setUpBatches({ faults: [fault] })
   const outcomes = await settled(Promise.all(numbers(20).map((number) => record(billing, number))))
   expect(outcomes.map(({ status: outcome }) => outcome)).toEqual(numbers(20).map(() => 'succeeded'))
-  expectOnce(receiver, 20)
+  expectOnce(fakeApi, 20)
 })
 
 test('matches item responses by key, and ignores those without one', async () => {
@@ -165,28 +165,28 @@ test('matches item responses by key, and ignores those without one', async () =>
         const items = reply.items?.toReversed().map(({ key, ...rest }) => (isNamed ? { key, ...rest } : rest))
         return Response.json(items ? { items } : reply)
       }
-    const { billing, receiver } = setUpBatches({}, {}, { between })
+    const { billing, fakeApi } = setUpBatches({}, {}, { between })
     const calls = numbers(5).map((quantity) => record(billing, quantity, { quantity }))
     const outcomes = await settled(Promise.all(calls))
     expect(outcomes).toMatchObject(
       numbers(5).map((quantity) => ({ status: 'succeeded', receipt: { reply: { quantity } } })),
     )
     expect(outcomes.every(({ attempts }) => attempts === 1)).toBe(isNamed)
-    expectOnce(receiver, 5)
+    expectOnce(fakeApi, 5)
   }
 })
 
 test('retries only the items that the batch response omits', async () => {
   const isOdd = ({ body }: { body: string }) => /job-\d*[13579]"/.test(body)
-  const { billing, receiver } = setUpBatches({ faults: [loseResponse({ kind: 'usage', attempt: 1, when: isOdd })] })
+  const { billing, fakeApi } = setUpBatches({ faults: [loseResponse({ kind: 'usage', attempt: 1, when: isOdd })] })
   const outcomes = await settled(Promise.all(numbers(10).map((number) => record(billing, number))))
   expect(outcomes.map(({ attempts }) => attempts)).toEqual(numbers(10).map((number) => 1 + (number % 2)))
-  expectOnce(receiver, 10)
+  expectOnce(fakeApi, 10)
 })
 
 test('rejects only the invalid item when the server rejects the whole batch', async () => {
   const between = asOne(() => Response.json({ error: { code: 'invalid' } }, { status: 422 }))
-  const { billing, receiver, wire } = setUpBatches({ routes: choosy }, {}, { between })
+  const { billing, fakeApi, wire } = setUpBatches({ routes: choosy }, {}, { between })
   const outcomes = await settled(
     Promise.all(numbers(10).map((number) => record(billing, number, number === 4 ? { meter: 'unknown' } : {}))),
   )
@@ -194,16 +194,16 @@ test('rejects only the invalid item when the server rejects the whole batch', as
     numbers(10).map((number) => (number === 4 ? 'rejected 1' : 'succeeded 1')),
   )
   expect(wire().map(({ path }) => path)).toEqual(numbers(10).map(() => '/v1/usage'))
-  expectOnce(receiver, 9)
+  expectOnce(fakeApi, 9)
 })
 
 test('delivers the other items if one item makes every batch fail with an HTML 400', { tags: 'full' }, async () => {
   // A gateway's error page proves nothing, so the item stays open.
   const page = () => new Response('<h1>Bad Request</h1>', { status: 400, headers: { 'content-type': 'text/html' } })
-  const between = (receiver: Receiver): typeof fetch => {
-    return async (input, init) => (bodyOf(init).includes('unknown') ? page() : await receiver.fetch(input, init))
+  const between = (fakeApi: Receiver): typeof fetch => {
+    return async (input, init) => (bodyOf(init).includes('unknown') ? page() : await fakeApi.fetch(input, init))
   }
-  const { billing, receiver } = setUpBatches({}, {}, { between })
+  const { billing, fakeApi } = setUpBatches({}, {}, { between })
   await settled(
     Promise.all(
       numbers(100).map((number) =>
@@ -215,9 +215,9 @@ test('delivers the other items if one item makes every batch fail with an HTML 4
     ),
   )
   billing.start()
-  await pass(300_000)
-  expectOnce(receiver, 99)
-  expect(await viewsOf(billing, { states: ['sending'] })).toMatchObject([{ operationId: 'job-1' }])
+  await advanceTime(300_000)
+  expectOnce(fakeApi, 99)
+  expect(await listAllEntries(billing, { states: ['sending'] })).toMatchObject([{ operationId: 'job-1' }])
   await billing.close()
 })
 
@@ -232,18 +232,18 @@ test.each<[what: string, code: number, of: StatusOptions]>([
     // A gateway rejects the single request, although the server has applied the batch.
     status(400, { kind: 'usage', times: 1, when: ({ number }) => number > 3, body: { error: { code: 'odd' } } }),
   ]
-  const { billing, receiver } = setUpBatches({ faults })
+  const { billing, fakeApi } = setUpBatches({ faults })
   const outcomes = await settled(Promise.all([record(billing, 1), record(billing, 2)]))
   expect(outcomes).toMatchObject([
     { status: 'succeeded', attempts: 2 },
     { status: 'succeeded', attempts: 1 },
   ])
-  expectOnce(receiver, 2)
+  expectOnce(fakeApi, 2)
 })
 
 test('defers all items until Retry-After if the batch gets a 429', async () => {
   const faults = [status(429, { ...OF_BATCHES, times: 1, headers: { 'retry-after': '30' } })]
-  const { billing, receiver } = setUpBatches({ faults })
+  const { billing, fakeApi } = setUpBatches({ faults })
   const outcomes = await settled(Promise.all(numbers(5).map((number) => record(billing, number))))
   for (const outcome of outcomes) {
     expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
@@ -252,25 +252,25 @@ test('defers all items until Retry-After if the batch gets a 429', async () => {
       expect.toSatisfy((ms: number) => ms >= 30_000),
     )
   }
-  expect(receiver.ledger.effects).toEqual([])
+  expect(fakeApi.ledger.effects).toEqual([])
   billing.start()
-  await pass(60_000)
-  expectOnce(receiver, 5)
+  await advanceTime(60_000)
+  expectOnce(fakeApi, 5)
   await billing.close()
 })
 
 test('reports a cached 500 only to the item that it belongs to', async () => {
-  const { billing, receiver } = setUpBatches({ faults: [savedFailure(500, { kind: 'usage', times: 1 })] })
+  const { billing, fakeApi } = setUpBatches({ faults: [savedFailure(500, { kind: 'usage', times: 1 })] })
   const outcomes = await settled(Promise.all([record(billing, 1), record(billing, 2)]))
   expect(outcomes).toMatchObject([
     { status: 'unknown', delivery: 'ended', reason: 'recorded-failure', attempts: 2 },
     { status: 'succeeded', attempts: 1 },
   ])
-  expectOnce(receiver, 1)
+  expectOnce(fakeApi, 1)
 })
 
 test('batches only usage, and never mixes credentials in a batch', async () => {
-  const { billing, receiver, wire, anotherInBatches } = setUpBatches()
+  const { billing, fakeApi, wire, anotherInBatches } = setUpBatches()
   const other = anotherInBatches({ scope: 'org_7/test', credentials: { authorization: 'Bearer sk_other' } })
   const outcomes = await settled(
     Promise.all([
@@ -292,14 +292,14 @@ test('batches only usage, and never mixes credentials in a batch', async () => {
     '/v1/credits/consume',
     '/v1/charges',
   ])
-  const accountOf = (name: string) => receiver.ledger.effectsOf({ name })[0]?.account
+  const accountOf = (name: string) => fakeApi.ledger.effectsOf({ name })[0]?.account
   expect(accountOf('job-1')).toBe(accountOf('job-3'))
   expect(accountOf('job-2')).toBe(accountOf('job-4'))
   expect(accountOf('job-1')).not.toBe(accountOf('job-2'))
 })
 
 test('times out one item without affecting the others in its batch', async () => {
-  const { billing, receiver, wire, anotherInBatches } = setUpBatches({
+  const { billing, fakeApi, wire, anotherInBatches } = setUpBatches({
     faults: [delay(5000, { kind: 'usage', attempt: 1 })],
   })
   const hasty = anotherInBatches({ retry: { attemptTimeoutMs: 1000, maxAttempts: 50 } })
@@ -314,11 +314,11 @@ test('times out one item without affecting the others in its batch', async () =>
       .slice(1)
       .map(() => 0),
   ])
-  expectOnce(receiver, 3)
+  expectOnce(fakeApi, 3)
 })
 
 test('never puts a key in a batch twice if two clients share the fetch', async () => {
-  const { billing, receiver, wire, anotherInBatches } = setUpBatches()
+  const { billing, fakeApi, wire, anotherInBatches } = setUpBatches()
   const device = anotherInBatches({ journal: memoryJournal() })
   const outcomes = await settled(
     Promise.all([record(billing, 1), record(device, 1), record(billing, 2), record(device, 2)]),
@@ -329,42 +329,42 @@ test('never puts a key in a batch twice if two clients share the fetch', async (
     ['/v1/usage', 0],
     ['/v1/usage/batch', 2],
   ])
-  expectOnce(receiver, 2)
+  expectOnce(fakeApi, 2)
 })
 
 test('does not send a batch after a one-hour clock jump, and retries its items', async () => {
-  const { billing, receiver } = setUpBatches({}, {}, { maxWaitMs: 100 })
+  const { billing, fakeApi } = setUpBatches({}, {}, { maxWaitMs: 100 })
   const replies = Promise.all([record(billing, 1), record(billing, 2)])
-  await pass(50)
-  expect(receiver.ledger.requests).toEqual([])
+  await advanceTime(50)
+  expect(fakeApi.ledger.requests).toEqual([])
   vi.setSystemTime(Date.now() + 3_600_000)
-  await pass(60)
-  expect(receiver.ledger.requests).toEqual([])
+  await advanceTime(60)
+  expect(fakeApi.ledger.requests).toEqual([])
   expect(await settled(replies)).toMatchObject([
     { status: 'succeeded', attempts: 2 },
     { status: 'succeeded', attempts: 2 },
   ])
-  expectOnce(receiver, 2)
+  expectOnce(fakeApi, 2)
 })
 
 test('lets a client without batching resume items whose batch response was lost', async () => {
-  const { billing, receiver, another } = setUpBatches({ faults: [loseResponse()] }, { retry: { maxAttempts: 2 } })
+  const { billing, fakeApi, anotherClient } = setUpBatches({ faults: [loseResponse()] }, { retry: { maxAttempts: 2 } })
   const outcomes = await settled(Promise.all(numbers(5).map((number) => record(billing, number))))
   expect(outcomes).toMatchObject(numbers(5).map(() => ({ status: 'unknown', delivery: 'continues' })))
-  receiver.faults.clear()
-  const plain = another({ fetch: receiver.fetch })
+  fakeApi.faults.clear()
+  const plain = anotherClient({ fetch: fakeApi.fetch })
   await settled(plain.resume())
-  expect(await settled(viewsOf(plain, { states: ['succeeded'] }))).toHaveLength(5)
-  expectOnce(receiver, 5)
+  expect(await settled(listAllEntries(plain, { states: ['succeeded'] }))).toHaveLength(5)
+  expectOnce(fakeApi, 5)
 })
 
 test('counts once if a key is sent bare in a batch and quoted in a single request', async () => {
   const quoted = { dialect: standard({ keyFormat: 'quoted' }), retry: { maxAttempts: 1 } }
-  const { billing, receiver, another } = setUpBatches({ faults: [loseResponse()] }, quoted)
+  const { billing, fakeApi, anotherClient } = setUpBatches({ faults: [loseResponse()] }, quoted)
   await settled(Promise.all([record(billing, 1), record(billing, 2)]))
-  receiver.faults.clear()
-  await settled(another({ fetch: receiver.fetch }).resume())
-  expectOnce(receiver, 2)
+  fakeApi.faults.clear()
+  await settled(anotherClient({ fetch: fakeApi.fetch }).resume())
+  expectOnce(fakeApi, 2)
 })
 
 test.each(casesOfRun([1, 2, 3, 4, 5]))(
@@ -374,7 +374,7 @@ test.each(casesOfRun([1, 2, 3, 4, 5]))(
       chaos({ ...OF_BATCHES, seed, probability: 0.4, times: 40 }),
       chaos({ kind: 'usage', seed: seed + 100, probability: 0.3, timesPerKey: 4 }),
     ]
-    const { billing, receiver, anotherInBatches } = setUpBatches({ faults }, { retry: { baseDelayMs: 20 } })
+    const { billing, fakeApi, anotherInBatches } = setUpBatches({ faults }, { retry: { baseDelayMs: 20 } })
     const other = anotherInBatches()
     await settled(
       Promise.all(
@@ -389,10 +389,10 @@ test.each(casesOfRun([1, 2, 3, 4, 5]))(
     billing.start()
     other.start()
     const called = Promise.all(numbers(30).map((number) => record(billing, 200 + number)))
-    await pass(1_800_000)
+    await advanceTime(1_800_000)
     await called
-    expectOnce(receiver, 180)
-    expect(await viewsOf(billing, { states: ['pending', 'sending', 'unknown'] })).toEqual([])
+    expectOnce(fakeApi, 180)
+    expect(await listAllEntries(billing, { states: ['pending', 'sending', 'unknown'] })).toEqual([])
     await Promise.all([billing.close(), other.close()])
   },
 )

@@ -13,7 +13,7 @@ import { createJournalError, interceptJournal, startCrashableClient } from '../c
 import type { Process, StoreCall } from '../core/delivery/fault-injection.ts'
 import { fc } from '../support/fast-check.ts'
 import { checksCoverage, shareOf } from '../support/length.ts'
-import { pass, quiet, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -67,12 +67,12 @@ class Counter {
   }
 
   /** Delivers the journal from a new process, and checks that the billed counts match the results of `add()`. */
-  async expectBillOf(receiver: Receiver, journal: JournalStore): Promise<void> {
-    const last = startCrashableClient({ receiver, journal })
+  async expectBillOf(fakeApi: Receiver, journal: JournalStore): Promise<void> {
+    const last = startCrashableClient({ fakeApi, journal })
     last.billing.start()
-    await pass(400_000)
+    await advanceTime(400_000)
     last.kill()
-    const times = billedTimes(receiver, this.told.length)
+    const times = billedTimes(fakeApi, this.told.length)
     const right = this.told.map((told, number) =>
       told === 'perhaps' ? Math.min(1, times[number]!) : Number(told === 'counted'),
     )
@@ -92,7 +92,7 @@ describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times })
           () => 20_000,
           ({ number }) => (number >= faulty && number < faulty + times ? fault : undefined),
         )
-        const { billing, receiver } = setUp({ journal })
+        const { billing, fakeApi } = setUp({ journal })
         const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
         const counter = new Counter()
         for (let time = 0; time < 3; time += 1) {
@@ -100,10 +100,10 @@ describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times })
           await settled(counter.add(exports))
           await settled(exports.flush().catch(() => {}))
         }
-        await pass(30_000)
+        await advanceTime(30_000)
         expect(counter.told).not.toContain('perhaps')
         expect(counter.told.at(-1)).toBe('counted')
-        await counter.expectBillOf(receiver, inner)
+        await counter.expectBillOf(fakeApi, inner)
       },
     )
   },
@@ -125,7 +125,7 @@ describe.each([
       () => 100,
       ({ method }) => (method === 'insert' || method === 'replace' ? faults.shift() : undefined),
     )
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
     const counter = new Counter()
     if (earlier > 0) await settled(counter.add(exports))
@@ -134,13 +134,13 @@ describe.each([
     expect(faults).toEqual([])
     if (isLast) {
       await settled(billing.close())
-      await pass(3_600_000)
+      await advanceTime(3_600_000)
     } else {
       await settled(counter.add(exports))
       await settled(exports.flush())
     }
     expect(counter.told).not.toContain('perhaps')
-    await counter.expectBillOf(receiver, inner)
+    await counter.expectBillOf(fakeApi, inner)
   })
 })
 
@@ -157,7 +157,7 @@ test.each([
       () => 0,
       ({ method }) => (method === 'insert' || method === 'replace' ? faults.shift() : undefined),
     )
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
     const counter = new Counter()
     if (earlier > 0) await settled(counter.add(exports))
@@ -166,14 +166,14 @@ test.each([
     expect(faults).toEqual([])
     await settled(counter.add(exports))
     await settled(exports.flush())
-    await pass(1000)
-    expect(billedTimes(receiver, earlier + 3)).toEqual(Array.from({ length: earlier + 3 }, () => 1))
+    await advanceTime(1000)
+    expect(billedTimes(fakeApi, earlier + 3)).toEqual(Array.from({ length: earlier + 3 }, () => 1))
     expect(counter.told.slice(earlier)).toEqual(['perhaps', 'perhaps', 'counted'])
   },
 )
 
 test('does not bill a failed count if the process is killed and the write commits late', async () => {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const inner = memoryJournal()
   const journal = faultyJournal(
     inner,
@@ -181,17 +181,17 @@ test('does not bill a failed count if the process is killed and the write commit
     ({ method }) => (method === 'replace' && (replaces += 1) === 1 ? 'late' : undefined),
   )
   let replaces = 0
-  const { billing, kill } = startCrashableClient({ receiver, journal })
+  const { billing, kill } = startCrashableClient({ fakeApi, journal })
   const exports = meter(billing, 'exports')
   await settled(exports.add(1))
   await expect(settled(exports.add(10))).rejects.toMatchObject({ counted: 'no' })
   kill()
-  await pass(200)
-  const next = startCrashableClient({ receiver, journal: inner })
+  await advanceTime(200)
+  const next = startCrashableClient({ fakeApi, journal: inner })
   next.billing.start()
-  await pass(60_000)
+  await advanceTime(60_000)
   next.kill()
-  expect(receiver.ledger.effects.map(({ params }) => params['quantity'])).toEqual([1])
+  expect(fakeApi.ledger.effects.map(({ params }) => params['quantity'])).toEqual([1])
 })
 
 test('bills a count once if the caller retries it immediately after a failure', async () => {
@@ -201,17 +201,17 @@ test('bills a count once if the caller retries it immediately after a failure', 
     () => 100,
     ({ method, number }) => (method === 'replace' && number === 3 ? 'late' : undefined),
   )
-  const { billing, receiver } = setUp({ journal })
+  const { billing, fakeApi } = setUp({ journal })
   const exports = meter(billing, 'exports')
   await settled(exports.add(1))
   const failure = await settled(exports.add(10).catch((error: unknown) => error))
   expect(failure).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'no' })
   await settled(exports.add(10))
-  await pass(200)
+  await advanceTime(200)
   await settled(exports.add(3))
   await settled(exports.flush())
-  await pass(1000)
-  expect(receiver.ledger.effects.map(({ params }) => params['quantity'])).toEqual([14])
+  await advanceTime(1000)
+  expect(fakeApi.ledger.effects.map(({ params }) => params['quantity'])).toEqual([14])
 })
 
 test.each(FAULTS)(
@@ -224,7 +224,7 @@ test.each(FAULTS)(
       () => 300_000,
       () => (isAway ? fault : undefined),
     )
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
     const counter = new Counter()
     await settled(counter.add(exports))
@@ -236,9 +236,9 @@ test.each(FAULTS)(
     await settled(counter.add(exports))
     expect(counter.told[4]).toBe('counted')
     await settled(exports.flush())
-    await pass(1000)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    await counter.expectBillOf(receiver, inner)
+    await advanceTime(1000)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    await counter.expectBillOf(fakeApi, inner)
     expect(counter.longestMs).toBeLessThanOrEqual(60_000)
   },
 )
@@ -278,7 +278,7 @@ test('bills what add() reported, under random journal faults, kills and restarts
   const seen = { counted: 0, no: 0, perhaps: 0 }
   await fc.assert(
     fc.asyncProperty(aPlan, async ({ steps, faults, lateMs }) => {
-      const receiver = createFakeApi()
+      const fakeApi = createFakeApi()
       const inner = memoryJournal()
       let [calls, late, isCalm] = [0, 0, false]
       const journal = faultyJournal(
@@ -287,7 +287,7 @@ test('bills what add() reported, under random journal faults, kills and restarts
         () => (isCalm ? undefined : faults[(calls += 1) % faults.length]),
       )
       const start = (): { process: Process; exports: Meter } => {
-        const process = startCrashableClient({ receiver, journal })
+        const process = startCrashableClient({ fakeApi, journal })
         return {
           process,
           exports: meter(process.billing, 'exports', { flushEveryMs: 5000, flushAt: 5 }),
@@ -306,16 +306,16 @@ test('bills what add() reported, under random journal faults, kills and restarts
         if (kind === 'close') void process.billing.close().catch(() => {})
         if (kind === 'kill') process.kill()
         if (kind === 'kill' || kind === 'close') servers[index] = start()
-        if (kind === 'pass') await pass(ms)
-        else await quiet()
+        if (kind === 'pass') await advanceTime(ms)
+        else await flushPending()
       }
-      await pass(200_000)
+      await advanceTime(200_000)
       isCalm = true
       for (const { process } of servers) {
         await settled(process.billing.close())
         process.kill()
       }
-      await counter.expectBillOf(receiver, inner)
+      await counter.expectBillOf(fakeApi, inner)
       expect(counter.longestMs).toBeLessThanOrEqual(60_000)
       for (const told of counter.told) seen[told] += 1
     }),

@@ -19,7 +19,7 @@ vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 
 let server: PostgresServer
 let pool: pg.Pool
-let receiver: Receiver
+let fakeApi: Receiver
 let billing: BillingClient
 
 beforeAll(async () => {
@@ -35,12 +35,12 @@ afterAll(async () => {
   await pool?.end()
 })
 beforeEach(() => {
-  receiver = createFakeApi()
+  fakeApi = createFakeApi()
   billing = createBillingClient({
     baseUrl: BASE_URL,
     scope: SCOPE,
     credentials: { authorization: 'Bearer sk_test' },
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
     journal: postgresJournal({ pool, timeoutMs: 1000, pollMs: 20 }),
     retry: { deadlineMs: 6000 },
   })
@@ -71,10 +71,10 @@ test.runIf(isOurServer)('throws counted: "perhaps" while the commit is blocked, 
   await setStandby('back')
   await exports.add(100)
   await exports.flush()
-  await expect.poll(() => receiver.ledger.effects.length).toBe(1)
-  expect([101, 111]).toContain(receiver.ledger.effects[0]?.params['quantity'])
+  await expect.poll(() => fakeApi.ledger.effects.length).toBe(1)
+  expect([101, 111]).toContain(fakeApi.ledger.effects[0]?.params['quantity'])
   await billing.close()
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.runIf(isOurServer)('charges once if an order is placed again while its first commit is blocked', async () => {
@@ -99,7 +99,7 @@ test.runIf(isOurServer)('charges once if an order is placed again while its firs
     code: 'ERR_JOURNAL_UNAVAILABLE',
     sentByThisCall: false,
   })
-  expect(receiver.ledger.requests).toEqual([])
+  expect(fakeApi.ledger.requests).toEqual([])
   await setStandby('back')
   await committed
   first.release()
@@ -109,6 +109,6 @@ test.runIf(isOurServer)('charges once if an order is placed again while its firs
   third.release()
   await billing.resume()
   expect(await billing.find({ key })).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   await billing.close()
 })

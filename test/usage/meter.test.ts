@@ -9,7 +9,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { addQuantities } from '../../src/core/model/money.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
 import { fc } from '../support/fast-check.ts'
-import { BASE_URL, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../support/world.ts'
+import { BASE_URL, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
 
 virtualTime()
 
@@ -27,102 +27,102 @@ const meterOf = (billing: BillingClient, options: object = {}) => {
 
 describe('a meter', () => {
   test('sends the sum after flushEveryMs, after flushAt counts, and on flush()', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const exports = meterOf(billing, { flushEveryMs: 5000, flushAt: 10 })
     for (let time = 0; time < 3; time += 1) await exports.add(2)
-    await pass(4000)
-    expect(receiver.ledger.requests).toHaveLength(0)
-    await pass(2000)
-    expect(quantitiesOf(receiver)).toEqual([6])
+    await advanceTime(4000)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
+    await advanceTime(2000)
+    expect(quantitiesOf(fakeApi)).toEqual([6])
     for (let time = 0; time < 10; time += 1) await exports.add()
-    await pass(500)
-    expect(quantitiesOf(receiver)).toEqual([6, 10])
+    await advanceTime(500)
+    expect(quantitiesOf(fakeApi)).toEqual([6, 10])
     await exports.add(7)
     await exports.flush()
-    await pass(100)
-    expect(quantitiesOf(receiver)).toEqual([6, 10, 7])
+    await advanceTime(100)
+    expect(quantitiesOf(fakeApi)).toEqual([6, 10, 7])
     await exports.flush()
-    await pass(60_000)
-    expect(receiver.ledger.requests).toHaveLength(3)
-    expect(receiver.ledger.effects[0]!.params).toEqual({ meter: 'exports', quantity: 6, customer: 'cus_1' })
+    await advanceTime(60_000)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
+    expect(fakeApi.ledger.effects[0]!.params).toEqual({ meter: 'exports', quantity: 6, customer: 'cus_1' })
   })
 
   test('sends a batch after ten seconds or 1,000 counts by default', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const exports = meter(billing, 'exports')
     await settled(exports.add())
-    await pass(9900)
-    expect(quantitiesOf(receiver)).toEqual([])
-    await pass(200)
-    expect(quantitiesOf(receiver)).toEqual([1])
+    await advanceTime(9900)
+    expect(quantitiesOf(fakeApi)).toEqual([])
+    await advanceTime(200)
+    expect(quantitiesOf(fakeApi)).toEqual([1])
     await settled(Promise.all(Array.from({ length: 999 }, async () => exports.add())))
-    await pass(100)
-    expect(quantitiesOf(receiver)).toEqual([1])
+    await advanceTime(100)
+    expect(quantitiesOf(fakeApi)).toEqual([1])
     await settled(exports.add())
-    await pass(100)
-    expect(quantitiesOf(receiver)).toEqual([1, 1000])
+    await advanceTime(100)
+    expect(quantitiesOf(fakeApi)).toEqual([1, 1000])
   })
 
   test('retries a batch with the same key and body while new counts arrive', async () => {
-    const { billing, receiver } = setUp({
-      receiver: { faults: [loseResponse({ attempt: 1 }), status(503, { attempt: 2 })] },
+    const { billing, fakeApi } = setUp({
+      fakeApi: { faults: [loseResponse({ attempt: 1 }), status(503, { attempt: 2 })] },
     })
     const exports = meterOf(billing)
     await exports.add(3)
     await exports.flush()
     await exports.add(4)
-    await pass(30_000)
+    await advanceTime(30_000)
     await exports.flush()
-    await pass(60_000)
-    expect(new Set(quantitiesOf(receiver))).toEqual(new Set([3, 4]))
-    expect(receiver.ledger.requests.length).toBeGreaterThan(2)
-    expect(bodiesOf(receiver).size).toBe(2)
+    await advanceTime(60_000)
+    expect(new Set(quantitiesOf(fakeApi))).toEqual(new Set([3, 4]))
+    expect(fakeApi.ledger.requests.length).toBeGreaterThan(2)
+    expect(bodiesOf(fakeApi).size).toBe(2)
   })
 
   test('adds decimal quantities without rounding', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const exports = meterOf(billing)
     for (const quantity of ['0.1', '0.2', '0.70', 5, '9007199254740993']) await exports.add(quantity)
     await exports.flush()
-    await pass(100)
-    expect(quantitiesOf(receiver)).toEqual(['9007199254740999'])
+    await advanceTime(100)
+    expect(quantitiesOf(fakeApi)).toEqual(['9007199254740999'])
   })
 
   test('sends the time of the first count as occurredAt if the dated option is set', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const exports = meterOf(billing, { dated: true, flushEveryMs: 60_000 })
-    await pass(1000)
+    await advanceTime(1000)
     const atMs = Date.now()
     await exports.add()
-    await pass(30_000)
+    await advanceTime(30_000)
     await exports.add()
-    await pass(60_000)
-    expect(receiver.ledger.effects[0]!.params).toMatchObject({
+    await advanceTime(60_000)
+    expect(fakeApi.ledger.effects[0]!.params).toMatchObject({
       quantity: 2,
       occurredAt: new Date(atMs).toISOString(),
     })
   })
 
   test('rejects add() after close(), and sends the open batch after the next start', async () => {
-    const { billing, another, receiver } = setUp()
+    const { billing, anotherClient, fakeApi } = setUp()
     const exports = meterOf(billing)
     await exports.add(3)
     await settled(billing.close())
     await expect(exports.add(1)).rejects.toMatchObject({ code: 'ERR_CLIENT_CLOSED' })
-    const stop = another().start()
-    await pass(60_000)
-    expect(quantitiesOf(receiver)).toEqual([3])
+    const stop = anotherClient().start()
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi)).toEqual([3])
     stop()
   })
 
   test('delivers the last batch with flush(), resume() and close()', async () => {
-    const { billing, receiver } = setUp({ receiver: { latencyMs: 200, faults: [status(503, { attempt: 1 })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 200, faults: [status(503, { attempt: 1 })] } })
     const exports = meterOf(billing)
     await exports.add(3)
     await exports.flush()
     await settled(billing.resume())
     await settled(billing.close())
-    expect(quantitiesOf(receiver)).toEqual([3])
+    expect(quantitiesOf(fakeApi)).toEqual([3])
   })
 
   test('either rejects or bills a count that arrives during close()', async () => {
@@ -130,13 +130,13 @@ describe('a meter', () => {
       if (call.method === 'insert') await new Promise((resolve) => setTimeout(resolve, 1000))
       return await run()
     })
-    const { billing, another, receiver } = setUp({ journal })
+    const { billing, anotherClient, fakeApi } = setUp({ journal })
     const idle = meterOf(billing, { id: 'idle' })
     const busy = meterOf(billing, { id: 'busy' })
     const busyCount = busy.add(3)
-    await pass(0)
+    await advanceTime(0)
     const closed = billing.close()
-    await pass(500)
+    await advanceTime(500)
     const idleCount = idle.add(4).then(
       () => 4,
       () => 0,
@@ -144,9 +144,9 @@ describe('a meter', () => {
     await settled(closed)
     await busyCount
     const counted = 3 + (await idleCount)
-    const stop = another().start()
-    await pass(60_000)
-    expect(quantitiesOf(receiver).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(counted)
+    const stop = anotherClient().start()
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(counted)
     stop()
   })
 
@@ -158,14 +158,14 @@ describe('a meter', () => {
     const journal = interceptJournal(memoryJournal(), ({ method }, run) =>
       isWell || (method !== 'insert' && method !== 'replace') ? run() : write(),
     )
-    const { billing, another, receiver } = setUp({ journal })
+    const { billing, anotherClient, fakeApi } = setUp({ journal })
     await meterOf(billing).add(3)
     isWell = false
     await settled(billing.close({ withinMs: 5000 }))
     isWell = true
-    const stop = another().start()
-    await pass(300_000)
-    expect(quantitiesOf(receiver)).toEqual([3])
+    const stop = anotherClient().start()
+    await advanceTime(300_000)
+    expect(quantitiesOf(fakeApi)).toEqual([3])
     stop()
   })
 
@@ -174,42 +174,42 @@ describe('a meter', () => {
     const journal = interceptJournal(memoryJournal(), (call, run) =>
       isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
     )
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meterOf(billing, { flushEveryMs: 1000 })
     await exports.add(3)
     isFailing = true
     await expect(exports.flush()).rejects.toMatchObject({ name: 'JournalUnavailableError' })
-    await pass(5000)
+    await advanceTime(5000)
     isFailing = false
-    await pass(2000)
-    expect(quantitiesOf(receiver)).toEqual([3])
+    await advanceTime(2000)
+    expect(quantitiesOf(fakeApi)).toEqual([3])
   })
 
   test('throws BackpressureError instead of opening a batch when the backlog is full', async () => {
-    const { billing, receiver } = setUp({ client: { maxBacklog: 1 }, receiver: { faults: [status(503)] } })
+    const { billing, fakeApi } = setUp({ client: { maxBacklog: 1 }, fakeApi: { faults: [status(503)] } })
     const exports = meterOf(billing, { flushEveryMs: 1000 })
     await exports.add(1)
     // Adding to the open batch does not grow the backlog.
     await exports.add(2)
     await exports.flush()
     await expect(exports.add(10)).rejects.toBeInstanceOf(BackpressureError)
-    receiver.faults.clear()
-    await pass(120_000)
+    fakeApi.faults.clear()
+    await advanceTime(120_000)
     await exports.add(4)
-    await pass(2000)
-    expect(quantitiesOf(receiver)).toEqual([3, 4])
+    await advanceTime(2000)
+    expect(quantitiesOf(fakeApi)).toEqual([3, 4])
   })
 
   test('ignores later mutations of the metadata object', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const metadata = { region: 'eu' }
     const exports = meterOf(billing, { metadata })
     await exports.add(1)
     metadata.region = 'us'
     await exports.add(2)
     await exports.flush()
-    await pass(1000)
-    expect(receiver.ledger.effects.map(({ params }) => params)).toEqual([
+    await advanceTime(1000)
+    expect(fakeApi.ledger.effects.map(({ params }) => params)).toEqual([
       { meter: 'exports', quantity: 3, customer: 'cus_1', metadata: { region: 'eu' } },
     ])
   })
@@ -219,7 +219,7 @@ describe('a meter', () => {
       if (call.method === 'insert' || call.method === 'replace') await new Promise((resolve) => setTimeout(resolve, 10))
       return await run()
     })
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meterOf(billing, { flushEveryMs: 60_000 })
     let counted = 0
     const count = (): void => {
@@ -232,24 +232,24 @@ describe('a meter', () => {
     void exports.flush().then(() => {
       hasEnded = true
     })
-    await pass(500)
+    await advanceTime(500)
     clearInterval(counting)
     expect(hasEnded).toBe(true)
-    await pass(180_000)
-    expect(quantitiesOf(receiver).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(counted)
-    expect(receiver.ledger.effects.length).toBeLessThanOrEqual(3)
+    await advanceTime(180_000)
+    expect(quantitiesOf(fakeApi).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(counted)
+    expect(fakeApi.ledger.effects.length).toBeLessThanOrEqual(3)
   })
 
   test('throws for invalid quantities and options, and counts nothing', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const exports = meterOf(billing)
     for (const wrong of [-1, 0.5, Number.NaN, '1e3', ''] as const) {
       await expect(exports.add(wrong)).rejects.toBeInstanceOf(InvalidInputError)
     }
     await exports.flush()
-    await pass(1000)
-    expect(receiver.ledger.requests).toHaveLength(0)
-    expect(await viewsOf(billing)).toEqual([])
+    await advanceTime(1000)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
+    expect(await listAllEntries(billing)).toEqual([])
     expect(() => meterOf(billing, { flushAt: 0 })).toThrow('flushAt')
     expect(() => meterOf(billing, { flushEvery: 1 })).toThrow('flushEvery')
     expect(() => meterOf(billing, { customer: 1 })).toThrow('customer')
@@ -268,47 +268,47 @@ describe('storing the counts of a meter', () => {
     const exports = meter(billing, 'exports')
     await settled(Promise.all(Array.from({ length: 500 }, async () => exports.add(1))))
     expect(commits).toBeLessThanOrEqual(2)
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 0 }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 0 }])
   })
 
   test('bills both batches if two servers open one in the same millisecond', async () => {
-    const { journal, receiver } = setUp()
+    const { journal, fakeApi } = setUp()
     const servers = []
     for (let server = 0; server < 2; server += 1) {
       // Reload the modules, so that the two clients share no state, like separate processes.
       vi.resetModules()
       const own = { ...(await import('billonce')), ...(await import('billonce/meter')) }
-      const client = own.createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: receiver.fetch })
+      const client = own.createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: fakeApi.fetch })
       servers.push(own.meter(client, 'exports', { customer: 'cus_1' }))
     }
     const beganAtMs = Date.now()
     await settled(Promise.all(servers.map(async (exports) => exports.add(3))))
     expect(Date.now()).toBe(beganAtMs)
     await settled(Promise.all(servers.map(async (exports) => exports.flush())))
-    await pass(60_000)
-    expect(quantitiesOf(receiver)).toEqual([3, 3])
-    expect(new Set(receiver.ledger.requests.map(({ key }) => key)).size).toBe(2)
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi)).toEqual([3, 3])
+    expect(new Set(fakeApi.ledger.requests.map(({ key }) => key)).size).toBe(2)
   })
 
   test('delivers stored counts after the process is killed and restarted', async () => {
-    const { billing, another, receiver } = setUp()
+    const { billing, anotherClient, fakeApi } = setUp()
     const exports = meter(billing, 'exports', { flushEveryMs: 60_000 })
     for (let time = 0; time < 5; time += 1) await settled(exports.add(1))
     // Clear the first client's timers to simulate a crash. Another process takes over.
-    const stop = another().start()
+    const stop = anotherClient().start()
     vi.clearAllTimers()
-    await pass(0)
-    const again = another().start()
-    await pass(200_000)
-    expect(quantitiesOf(receiver)).toEqual([5])
+    await advanceTime(0)
+    const again = anotherClient().start()
+    await advanceTime(200_000)
+    expect(quantitiesOf(fakeApi)).toEqual([5])
     stop()
     again()
   })
 
   test('bills each count once if another process sends the open batch concurrently', async () => {
     const inner = memoryJournal()
-    const { another, receiver } = setUp({ journal: inner })
-    const other = another()
+    const { anotherClient, fakeApi } = setUp({ journal: inner })
+    const other = anotherClient()
     let replaces = 0
     const journal = interceptJournal(inner, async (call, run) => {
       if (call.method === 'replace' && (replaces += 1) % 4 === 0) {
@@ -318,17 +318,17 @@ describe('storing the counts of a meter', () => {
       }
       return await run()
     })
-    const exports = meter(another({ journal }), 'exports')
+    const exports = meter(anotherClient({ journal }), 'exports')
     let counted = 0
     for (let time = 0; time < 40; time += 1) {
       await settled(Promise.all([exports.add(1), exports.add(2)]))
       counted += 3
     }
     await settled(exports.flush())
-    await pass(120_000)
-    expect(quantitiesOf(receiver).reduce<number>((sum, quantity) => sum + Number(quantity), 0)).toBe(counted)
-    expect(receiver.ledger.effects.length).toBeGreaterThan(5)
-    expect(bodiesOf(receiver).size).toBe(receiver.ledger.effects.length)
+    await advanceTime(120_000)
+    expect(quantitiesOf(fakeApi).reduce<number>((sum, quantity) => sum + Number(quantity), 0)).toBe(counted)
+    expect(fakeApi.ledger.effects.length).toBeGreaterThan(5)
+    expect(bodiesOf(fakeApi).size).toBe(fakeApi.ledger.effects.length)
   })
 
   test.each(['insert', 'replace'] as const)('counts once if %s commits but reports a failure', async (method) => {
@@ -341,15 +341,15 @@ describe('storing the counts of a meter', () => {
       }
       return result
     })
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports')
     if (method === 'replace') await settled(exports.add(1))
     isFailing = true
     await settled(exports.add(2))
     await settled(exports.add(4))
     await settled(exports.flush())
-    await pass(60_000)
-    expect(quantitiesOf(receiver).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(method === 'replace' ? 7 : 6)
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(method === 'replace' ? 7 : 6)
   })
 
   test('drops a count whose commit failed, and accepts the next one', async () => {
@@ -357,7 +357,7 @@ describe('storing the counts of a meter', () => {
     const journal = interceptJournal(memoryJournal(), (call, run) =>
       isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
     )
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports')
     await settled(exports.add(1))
     isFailing = true
@@ -365,31 +365,31 @@ describe('storing the counts of a meter', () => {
     isFailing = false
     await settled(exports.add(4))
     await settled(exports.flush())
-    await pass(60_000)
-    expect(quantitiesOf(receiver)).toEqual([5])
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi)).toEqual([5])
   })
 
   test.each(['is being sent', 'was canceled'])('does not modify a batch that %s when 0 is added', async (what) => {
-    const { billing, another, receiver } = setUp({ receiver: { latencyMs: 1000 } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 1000 } })
     const exports = meter(billing, 'exports', { flushEveryMs: 5000 })
     await settled(exports.add(3))
-    const [view] = await viewsOf(billing)
-    const other = another()
+    const [view] = await listAllEntries(billing)
+    const other = anotherClient()
     if (what === 'was canceled') await settled(other.cancel({ key: view!.key }))
     else {
       // The batch becomes due, and another process sends it first.
       vi.setSystemTime(Date.now() + 5000)
       void other.resume()
-      await pass(100)
-      expect(await viewsOf(billing)).toMatchObject([{ state: 'sending' }])
+      await advanceTime(100)
+      expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending' }])
     }
     await settled(exports.add(0))
     await settled(exports.add('0.00'))
     await settled(exports.add(5))
     await settled(exports.flush())
-    await pass(120_000)
-    expect(quantitiesOf(receiver).filter((quantity) => quantity !== 0)).toEqual(what === 'was canceled' ? [5] : [3, 5])
-    expect(bodiesOf(receiver).size).toBe(receiver.ledger.effects.length)
+    await advanceTime(120_000)
+    expect(quantitiesOf(fakeApi).filter((quantity) => quantity !== 0)).toEqual(what === 'was canceled' ? [5] : [3, 5])
+    expect(bodiesOf(fakeApi).size).toBe(fakeApi.ledger.effects.length)
     if (what === 'was canceled') expect(await billing.find({ key: view!.key })).toMatchObject({ status: 'canceled' })
   })
 
@@ -401,7 +401,7 @@ describe('storing the counts of a meter', () => {
       // The store retried internally, and hit the version that its own first commit had written.
       return isFailing && call.method === 'replace' ? false : result
     })
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const stop = billing.start()
     const exports = meter(billing, 'exports')
     await settled(exports.add(1))
@@ -412,8 +412,8 @@ describe('storing the counts of a meter', () => {
     })
     isFailing = false
     await settled(exports.add(4))
-    await pass(60_000)
-    expect(quantitiesOf(receiver)).toEqual([7])
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi)).toEqual([7])
     stop()
   })
 
@@ -423,61 +423,61 @@ describe('storing the counts of a meter', () => {
       scope: isSignedIn ? SCOPE : 'nobody',
       headers: {},
     })
-    const { billing, receiver } = setUp({ client: { credentials } as object })
+    const { billing, fakeApi } = setUp({ client: { credentials } as object })
     const exports = meter(billing, 'exports')
     await settled(exports.add(3))
     await settled(exports.flush())
-    await pass(30 * 3_600_000)
+    await advanceTime(30 * 3_600_000)
     isSignedIn = true
     await settled(billing.resume())
-    expect(quantitiesOf(receiver)).toEqual([3])
+    expect(quantitiesOf(fakeApi)).toEqual([3])
   })
 
   test('bills the whole sum after 30 hours of 429 responses', { tags: 'full' }, async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(429, { headers: { 'retry-after': '3600' } })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { headers: { 'retry-after': '3600' } })] } })
     const exports = meterOf(billing)
     await exports.add(3)
     await exports.add(4)
-    await pass(30 * 3_600_000)
-    expect(quantitiesOf(receiver)).toEqual([])
-    receiver.faults.clear()
-    await pass(2 * 3_600_000)
-    expect(quantitiesOf(receiver)).toEqual([7])
-    expect(bodiesOf(receiver).size).toBe(1)
+    await advanceTime(30 * 3_600_000)
+    expect(quantitiesOf(fakeApi)).toEqual([])
+    fakeApi.faults.clear()
+    await advanceTime(2 * 3_600_000)
+    expect(quantitiesOf(fakeApi)).toEqual([7])
+    expect(bodiesOf(fakeApi).size).toBe(1)
   })
 
   test('freezes a batch that another process has tried to send, and bills later counts separately', async () => {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [status(401)] } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(401)] } })
     const exports = meterOf(billing, { flushEveryMs: 3_600_000 })
     await exports.add(3)
     // The batch is due, and another process is faster than the timer of the meter.
     vi.setSystemTime(Date.now() + 3_600_000)
-    await settled(another().resume())
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 1 }])
-    receiver.faults.clear()
+    await settled(anotherClient().resume())
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 1 }])
+    fakeApi.faults.clear()
     await exports.add(4)
     await exports.flush()
-    const stop = another().start()
-    await pass(600_000)
+    const stop = anotherClient().start()
+    await advanceTime(600_000)
     stop()
     expect(
-      quantitiesOf(receiver)
+      quantitiesOf(fakeApi)
         .map(Number)
         .toSorted((one, other) => one - other),
     ).toEqual([3, 4])
-    expect(bodiesOf(receiver).size).toBe(2)
+    expect(bodiesOf(fakeApi).size).toBe(2)
   })
 
   test('does not send a canceled batch, and opens a new one for the next count', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const exports = meter(billing, 'exports')
     await settled(exports.add(1))
-    const [view] = await viewsOf(billing)
+    const [view] = await listAllEntries(billing)
     await settled(billing.cancel({ key: view!.key }))
     await settled(exports.add(2))
     await settled(exports.flush())
-    await pass(60_000)
-    expect(quantitiesOf(receiver)).toEqual([2])
+    await advanceTime(60_000)
+    expect(quantitiesOf(fakeApi)).toEqual([2])
   })
 })
 

@@ -26,7 +26,7 @@ function heapMegabytes(): number {
 
 test('bounds sockets and memory while the server hangs, and delivers all events once it recovers', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-silent-'))
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   let isSilent = true
   let sockets = 0
   let mostSockets = 0
@@ -37,7 +37,7 @@ test('bounds sockets and memory while the server hangs, and delivers all events 
       if (isSilent) return
       const { method = 'POST', url = '/', headers } = request
       const body = Buffer.concat(chunks)
-      void receiver
+      void fakeApi
         .fetch(`http://localhost${url}`, { method, body, headers: headers as Record<string, string> })
         .then(async (reply) => {
           response.writeHead(reply.status, Object.fromEntries(reply.headers)).end(await reply.text())
@@ -82,8 +82,8 @@ test('bounds sockets and memory while the server hangs, and delivers all events 
     // On a busy machine responses can miss the timeout, and background delivery backs off. `resume()` skips that
     // backoff.
     stop()
-    while (receiver.ledger.effects.length < OPERATIONS) await billing.resume()
-    expect(receiver.ledger.effects).toHaveLength(OPERATIONS)
+    while (fakeApi.ledger.effects.length < OPERATIONS) await billing.resume()
+    expect(fakeApi.ledger.effects).toHaveLength(OPERATIONS)
     // A socket that timed out may still be closing while the next one opens.
     expect(mostSockets).toBeLessThanOrEqual(64)
   } finally {

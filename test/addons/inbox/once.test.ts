@@ -180,14 +180,14 @@ test('deduplicates keys per account, even if the account name contains SQL synta
 })
 
 test('gives two accounts with the same key different operation IDs', async () => {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const schema = 'once_names'
   await pool.query(postgresJournalSql({ schema }))
   const billing = clientOf({
     baseUrl: 'https://billing.test',
     scope: 'shop',
     journal: postgresJournal({ pool, schema }),
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
   })
   const names = new Set<string>()
   const charge: OnceWork = async ({ account, operationId, db }) => {
@@ -213,8 +213,8 @@ test('gives two accounts with the same key different operation IDs', async () =>
     }
   await billing.resume()
   await billing.close()
-  expect(receiver.ledger.effects).toHaveLength(pairs.length)
-  const charged = new Set(receiver.ledger.effects.map(({ params }) => params['customer']))
+  expect(fakeApi.ledger.effects).toHaveLength(pairs.length)
+  const charged = new Set(fakeApi.ledger.effects.map(({ params }) => params['customer']))
   expect(charged).toEqual(new Set(pairs.map(([account]) => account)))
   expect(names.size).toBe(pairs.length)
   expect([...names].slice(0, 3)).toEqual(['ada:order-1', 'bob:order-1', 'bob%3Aorder:1'])

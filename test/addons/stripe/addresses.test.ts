@@ -3,7 +3,7 @@ import type { BillingClient } from 'billonce'
 import { reconcile } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { cloneAndKeep } from '../../support/clone.ts'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -21,7 +21,7 @@ async function comeBack(shop: Shop, page: BillingClient, answer: 'yes' | 'no', o
   const paymentMethod = shop.stripe.token('pm_card_threeDSecure2Required')
   const outcome = await settled(page.charge({ ...chairs, paymentMethod }, { operationId }))
   shop.stripe.answerCheck(Object(outcome).nextAction.url, answer)
-  await pass(600_000)
+  await advanceTime(600_000)
   await settled(reconcile(page))
   return (await page.find({ kind: 'charge', operationId }))?.status
 }

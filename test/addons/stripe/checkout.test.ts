@@ -9,7 +9,7 @@ import type { StripePayments } from 'billonce/stripe'
 import { delay, interceptionPage, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { cloneAndKeep } from '../../support/clone.ts'
-import { pass, quiet, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, flushPending, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -113,7 +113,7 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
     const page = shop.newPage({ fetch })
     const params = { ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }
     const pressed = page.charge(params, order)
-    await pass(100)
+    await advanceTime(100)
     return { page, pressed }
   }
   const slowly = { stripe: { faults: [delay(5000, { kind: 'confirm', times: 1 })] } }
@@ -155,7 +155,7 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
     shop.orders.clear()
     expect(await settled(pressed)).toMatchObject({ status: 'unknown' })
     expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
-    await pass(5000)
+    await advanceTime(5000)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
     shop.orders.set('order-991', chairs)
     expect(await press(shop, page)).toMatchObject(paid)
@@ -232,7 +232,7 @@ test.each([false, true])(
       let isAnswered = false
       const answer = shop.payments.handle(cloneAndKeep(webhook)).finally(() => (isAnswered = true))
       // Signature verification takes real time, so do not advance virtual time until it is done.
-      while (!isAnswered && shop.stripe.ledger.requests.length === asked) await quiet()
+      while (!isAnswered && shop.stripe.ledger.requests.length === asked) await flushPending()
       expect((await settled(answer)).status).toBe(503)
       shop.stripe.faults.clear()
     }
@@ -333,7 +333,7 @@ describe('does not charge again days later', () => {
   test('does not charge again from another device after Stripe’s idempotency keys have expired', async () => {
     const shop = openShop()
     await press(shop, shop.newPage())
-    await pass(DAY_MS + 1000)
+    await advanceTime(DAY_MS + 1000)
     shop.stripe.forgetKeys()
     expect(await press(shop, shop.newPage())).toMatchObject(paid)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -343,7 +343,7 @@ describe('does not charge again days later', () => {
     const shop = openShop()
     const offline = losingReplies(shop)
     expect(await press(shop, shop.newPage({ fetch: offline }))).toMatchObject({ status: 'unknown' })
-    await pass(5 * DAY_MS)
+    await advanceTime(5 * DAY_MS)
     expect(await press(shop, shop.newPage())).toMatchObject(paid)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
@@ -454,10 +454,10 @@ test.each([
   }) as typeof fetch
   const paymentMethod = shop.stripe.token('pm_card_chargeDeclined')
   const first = shop.newPage({ journal, fetch: slow }).charge({ ...chairs, paymentMethod }, order)
-  await pass(1000)
+  await advanceTime(1000)
   const second = shop.newPage({ journal })
   const pressed = second.charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, order)
-  await pass(1000)
+  await advanceTime(1000)
   expect(await pressed).toMatchObject(paid)
   expect(await settled(first)).toMatchObject(paid)
   expect(await settled(second.find({ kind: 'charge', ...order }))).toMatchObject(paid)
@@ -476,7 +476,7 @@ test('never charges a card submitted offline after the customer has switched to 
   isOffline = false
   expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
   page.start()
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   expect(shop.stripe.ledger.charges).toHaveLength(0)
   await page.close()
 })
@@ -492,10 +492,10 @@ test('does not send a week-old payment attempt on the next visit', async () => {
   shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
   const saved = shop.stripe.saveCard('pm_card_visa', 'cus_1')
   expect(await press(shop, page, saved)).toMatchObject({ status: 'unknown' })
-  await pass(7 * DAY_MS)
+  await advanceTime(7 * DAY_MS)
   isOffline = false
   page.start()
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   expect(shop.stripe.ledger.charges).toHaveLength(0)
   expect(await press(shop, page, saved)).toMatchObject(paid)
   expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -530,7 +530,7 @@ describe('an off-session charge of a saved card', () => {
     const shop = openShop({ stripe: { faults: [loseResponse({ kind: 'confirm', times: 1 })] } })
     const job = rent(shop, shop.stripe.saveCard('pm_card_visa', 'cus_1'))
     expect(await job()).toMatchObject({ status: 'paid' })
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     expect(await job()).toMatchObject({ status: 'paid' })
     expect(shop.stripe.ledger.charges).toMatchObject([{ customer: 'cus_1', amount: 5000 }])
     const confirm = shop.stripe.ledger.requests.find(({ kind }) => kind === 'confirm')
@@ -550,7 +550,7 @@ describe('an off-session charge of a saved card', () => {
     const worker = shop.newBackend({ fetch })
     const paymentMethod = shop.stripe.saveCard(card, 'cus_1')
     void worker.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod })
-    await pass(100)
+    await advanceTime(100)
     const next = shop.newBackend()
     next.start()
     expect(await settled(next.find('order-991'))).toEqual({ status: 'checking' })
@@ -562,7 +562,7 @@ describe('an off-session charge of a saved card', () => {
     async (kind) => {
       const shop = openShop()
       const next = await dieAt(shop, kind)
-      await pass(200_000)
+      await advanceTime(200_000)
       expect(await settled(next.find('order-991'))).toMatchObject({ status: 'paid' })
       expect(shop.told).toEqual(['order-991'])
       expect(shop.stripe.ledger.charges).toMatchObject([{ customer: 'cus_1', amount: 5000 }])
@@ -572,7 +572,7 @@ describe('an off-session charge of a saved card', () => {
   test('runs onFailed and does not retry if the card is declined after the worker died', { tags: 'full' }, async () => {
     const shop = openShop()
     await dieAt(shop, 'confirm', 'pm_card_chargeDeclined')
-    await pass(10 * DAY_MS)
+    await advanceTime(10 * DAY_MS)
     expect(shop.failed).toEqual(['order-991: generic_decline'])
     expect(shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm')).toHaveLength(1)
   })
@@ -581,7 +581,7 @@ describe('an off-session charge of a saved card', () => {
     const shop = openShop()
     const next = await dieAt(shop, 'confirm')
     expect(await settled(next.cancel('order-991'))).toBe('canceled')
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expect(shop.stripe.ledger.charges).toEqual([])
   })
 
@@ -626,7 +626,7 @@ test('polls Stripe at most once a second, however often pages poll', async () =>
   const asked = shop.stripe.ledger.requests.length
   for (let times = 0; times < 20; times += 1) await shop.ask('charges/order-991')
   expect(shop.stripe.ledger.requests).toHaveLength(asked + 1)
-  await pass(1000)
+  await advanceTime(1000)
   await shop.ask('charges/order-991')
   expect(shop.stripe.ledger.requests).toHaveLength(asked + 2)
 })
@@ -668,10 +668,10 @@ test('runs onPaid once when two backends on one journal see a payment at once', 
   const other = shop.newBackend()
   const paymentMethod = shop.stripe.token('pm_card_visa')
   const pressed = shop.newPage().charge({ ...chairs, paymentMethod }, order)
-  await pass(500)
+  await advanceTime(500)
   expect(calls).toHaveLength(1)
   other.start()
-  await pass(120_000)
+  await advanceTime(120_000)
   expect(await pressed).toMatchObject(paid)
   expect(calls).toEqual(['order-991'])
   await other.close()
@@ -690,11 +690,11 @@ test('reports paid while onPaid fails for a day, and retries onPaid until it suc
   })
   shop.payments.start()
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
   expect(shop.errors.length).toBeGreaterThan(24)
   isBroken = false
-  await pass(61 * 60_000)
+  await advanceTime(61 * 60_000)
   expect(done).toEqual(['order-991'])
   expect(shop.stripe.ledger.charges).toHaveLength(1)
   await shop.payments.close()
@@ -797,7 +797,7 @@ describe('a webhook', () => {
   test('start() polls for the 3-D Secure result if no webhook arrives', async () => {
     const { shop } = await answered()
     shop.payments.start()
-    await pass(60_000)
+    await advanceTime(60_000)
     expect(shop.told).toEqual(['order-991'])
     await shop.payments.close()
   })

@@ -1,6 +1,6 @@
 /** Callbacks for payments that take days to settle, and payment intents created before the shop adopted billonce. */
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -38,19 +38,19 @@ test('retries onFailed for a debit that fails days later, and leaves the order p
   const shop = openShop({ backend: { onFailed } })
   shop.payments.start()
   expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
-  await pass(3 * DAY_MS)
+  await advanceTime(3 * DAY_MS)
   shop.stripe.settle(lastIntent(shop), 'failed')
   expect(failed).toEqual([])
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(failed).toEqual(['order-991: payment_method_provider_decline'])
   expect(shop.errors).toHaveLength(2)
   // A second failed debit runs onFailed again. Finally a card pays.
   expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
   shop.stripe.settle(lastIntent(shop), 'failed')
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(failed).toHaveLength(2)
   expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect([failed.length, shop.told]).toEqual([2, ['order-991']])
   await shop.payments.close()
 })
@@ -61,7 +61,7 @@ test('runs onFailed once when a failed debit is canceled before the next poll', 
   expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
   shop.stripe.settle(lastIntent(shop), 'failed')
   shop.stripe.cancel(lastIntent(shop))
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   expect(shop.failed).toEqual([expect.stringContaining('order-991: ')])
   expect(shop.stripe.ledger.charges).toEqual([])
   expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
@@ -83,11 +83,11 @@ test(
     expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
     shop.stripe.settle(lastIntent(shop), 'failed')
     const found = shop.payments.find('order-991')
-    await pass(1000)
+    await advanceTime(1000)
     expect(failed).toEqual(['order-991'])
     expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
     await settled(found)
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expect(failed).toEqual(['order-991'])
     expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
     await shop.payments.close()
@@ -98,7 +98,7 @@ test('does not run onFailed for an immediate decline', async () => {
   const shop = openShop()
   shop.payments.start()
   expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(shop.failed).toEqual([])
   await shop.payments.close()
 })
@@ -117,7 +117,7 @@ test('runs onPaid only after a running onFailed has finished', async () => {
   expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
   expect(heard).toEqual([])
   answer()
-  await pass(1000)
+  await advanceTime(1000)
   expect(heard).toEqual(['failed', 'paid'])
 })
 

@@ -5,7 +5,7 @@
 import { createBillingClient } from 'billonce'
 import { reconcile, recordEvidence } from 'billonce/admin'
 import { expect, test } from 'vitest'
-import { settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { settled, listAllEntries, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 
 virtualTime()
@@ -25,7 +25,7 @@ test.each(['evidence', 'look-ups'])(
     const ref = { kind: 'stripe-payment', ...order }
     if (by === 'evidence') await settled(recordEvidence(desk, ref, { ...decision, found: 'not-applied' }))
     else await settled(reconcile(desk, () => ({ found: 'not-applied' })))
-    const [view] = await viewsOf(desk)
+    const [view] = await listAllEntries(desk)
     // Only the backend checks orders at Stripe, so a custom look-up skips them.
     const evidence = by === 'evidence' ? [{ found: 'not-applied' }] : []
     expect(view).toMatchObject({ state: 'accepted', evidence })

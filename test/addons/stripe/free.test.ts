@@ -4,7 +4,7 @@ import type { Outcome } from 'billonce'
 import { loseRequest } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { pruneEntry } from '../../../src/core/model/transitions.ts'
-import { pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 import { chairs, entryOf, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -60,7 +60,7 @@ test.each([false, true])(
   async (isLost) => {
     const shop = openShop()
     const sayYes = await openCheck(shop)
-    await pass(120_000)
+    await advanceTime(120_000)
     if (isLost) shop.payments = shop.newBackend({ journal: memoryJournal() })
     expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: free })
     sayYes()

@@ -10,7 +10,7 @@ import { expect, test } from 'vitest'
 import { countHistories } from '../../support/length.ts'
 import { forEachSeed } from '../../support/replay.ts'
 import { seeded } from '../../support/seeded.ts'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -142,7 +142,7 @@ class History {
         if (outcome.status === 'rejected') {
           expect(this.charges).toBe(0)
           // No request that is still in flight at Stripe may charge after a rejection.
-          await pass(20_000)
+          await advanceTime(20_000)
           expect(this.charges).toBe(0)
         }
         break
@@ -162,14 +162,14 @@ class History {
         break
       }
       case 'wait':
-        await pass(this.random() * 120_000)
+        await advanceTime(this.random() * 120_000)
         break
       case 'day':
-        await pass(this.random() * 2 * 86_400_000)
+        await advanceTime(this.random() * 2 * 86_400_000)
         break
       case 'forget':
         // Stripe keeps a key for at least a day, and its search finds an intent after a minute.
-        await pass(120_000)
+        await advanceTime(120_000)
         stripe.forgetKeys()
         break
       case 'restart':
@@ -214,7 +214,7 @@ class History {
           left-- > 0 ? await stripe.fetch(url, init) : await new Promise<never>(() => {})) as typeof globalThis.fetch
         const card = { customer: 'cus_1', paymentMethod: this.saved['saved'] ?? '' }
         void newBackend({ fetch }).charge('order-991', { ...chairs, ...this.made, ...card })
-        await pass(2000)
+        await advanceTime(2000)
         break
       }
       case 'old-page':
@@ -264,7 +264,7 @@ class History {
     this.isShaky = false
     stripe.faults.clear()
     // A page may still be retrying.
-    await pass(60_000)
+    await advanceTime(60_000)
     for (const id of this.intentsIn('processing')) stripe.settle(id, this.one(['succeeded', 'failed']))
     const outcomes: Outcome[] = []
     for (const page of this.pages) {
@@ -275,7 +275,7 @@ class History {
     if (this.isCanceled) expect(new Set(codes)).toEqual(new Set(['canceled']))
     else if (!codes.includes('too-many-tries')) expect(codes).toEqual(['succeeded', 'succeeded', 'succeeded'])
     expect(this.charges).toBe(codes[0] === 'succeeded' ? 1 : 0)
-    await pass(600_000)
+    await advanceTime(600_000)
     expect(this.charges).toBe(codes[0] === 'succeeded' ? 1 : 0)
     expect(this.shop.told).toEqual(codes[0] === 'succeeded' ? ['order-991'] : [])
   }

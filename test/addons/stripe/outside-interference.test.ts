@@ -10,7 +10,7 @@ import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { advance } from '../../../src/core/model/transitions.ts'
 import { casesOfRun } from '../../support/length.ts'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
 
@@ -62,7 +62,7 @@ describe('support marks an order as not paid during 3-D Secure', () => {
       await endAsFirstVersion(shop, { ...decision, found: 'not-applied', rejection, atMs: Date.now() }),
     'the first release, days ago': async (shop: Shop) => {
       await endAsFirstVersion(shop, { ...decision, found: 'not-applied', rejection, atMs: Date.now() })
-      await pass(2 * DAY_MS)
+      await advanceTime(2 * DAY_MS)
     },
   }
 
@@ -109,13 +109,13 @@ describe('runs onPaid once when support records a payment before the backend see
     const shop = openShop()
     const answer = await opened(shop)
     shop.payments.start()
-    await pass(1000)
+    await advanceTime(1000)
     answer('yes')
     await ways['the current release'](shop)
-    await pass(5 * 60_000)
+    await advanceTime(5 * 60_000)
     expect(shop.told).toEqual(['order-991'])
     expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'paid' })
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expect(shop.told).toEqual(['order-991'])
     await shop.payments.close()
   })
@@ -147,9 +147,9 @@ describe('a saved card that Stripe rejects with 400', () => {
     const rent = { ...chairs, customer: 'cus_1', paymentMethod: shop.stripe.saveCard('pm_card_visa', 'cus_1') }
     expect(await settled(payments.charge('rent-7', rent))).toMatchObject({ status: 'declined' })
     payments.start()
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     refuses = false
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expect([shop.stripe.ledger.charges.length, shop.failed.length]).toEqual([0, 0])
     expect(await settled(payments.charge('rent-7', rent))).toMatchObject({ status: 'paid' })
     expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -165,14 +165,14 @@ describe('a saved card that Stripe rejects with 400', () => {
         ? await shop.stripe.fetch(url, init)
         : await new Promise(() => {})) as typeof fetch
     void shop.newBackend({ fetch: dead }).charge('rent-7', rent)
-    await pass(1000)
+    await advanceTime(1000)
     const refusing = (async (url: string, init: RequestInit) =>
       url.endsWith('/confirm')
         ? Response.json({ error }, { status: 400 })
         : await shop.stripe.fetch(url, init)) as typeof fetch
     const payments = shop.newBackend({ fetch: refusing })
     payments.start()
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     expect(shop.failed).toEqual(['rent-7: new-card-needed'])
     await payments.close()
   })
@@ -186,7 +186,7 @@ describe('after the journal is lost', () => {
   test('does not charge a paid order again when its price has changed', async () => {
     const shop = openShop()
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
-    await pass(5 * 60_000)
+    await advanceTime(5 * 60_000)
     anew(shop)
     shop.orders.set('order-991', { ...chairs, amount: 6000 })
     expect(await press(shop, 'pm_card_visa', 6000)).toMatchObject({ status: 'succeeded' })
@@ -198,7 +198,7 @@ describe('after the journal is lost', () => {
     async (more) => {
       const shop = openShop()
       expect(await press(shop)).toMatchObject({ status: 'succeeded' })
-      await pass(3 * DAY_MS)
+      await advanceTime(3 * DAY_MS)
       anew(shop)
       shop.orders.set('order-991', { ...chairs, ...more })
       expect(await (await settled(shop.ask('charges/order-991'))).json()).toMatchObject({ status: 'succeeded' })
@@ -212,7 +212,7 @@ describe('after the journal is lost', () => {
     const shop = openShop({ stripe: { hasSearch: false } })
     const createdAt = new Date()
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     anew(shop)
     shop.orders.set('order-991', { ...chairs, createdAt })
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
@@ -222,7 +222,7 @@ describe('after the journal is lost', () => {
   test('neither reports "not paid" nor charges while Stripe is unreachable', async () => {
     const shop = openShop()
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     anew(shop)
     shop.stripe.faults.add(loseRequest({ kind: 'search' }))
     shop.stripe.faults.add(loseRequest({ kind: 'list' }))
@@ -235,7 +235,7 @@ describe('after the journal is lost', () => {
     const shop = openShop()
     expect(await press(shop, 'pm_sepaDebit_successDelayed_de')).toMatchObject({ status: 'accepted' })
     anew(shop)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     shop.stripe.settle(String(shop.stripe.events.at(-1)?.data.object['id']), 'succeeded')
     const event = shop.stripe.events.at(-1) ?? expect.fail('Nothing happened.')
     expect((await settled(shop.payments.handle(await shop.stripe.webhook(event)))).status).toBe(200)
@@ -246,7 +246,7 @@ describe('after the journal is lost', () => {
 
   test('skips the Stripe search for an earlier payment if the journal is old or the order is new', async () => {
     const shop = openShop()
-    await pass(31 * DAY_MS)
+    await advanceTime(31 * DAY_MS)
     await press(shop)
     shop.orders.set('order-992', { ...chairs, createdAt: new Date() })
     const paymentMethod = shop.stripe.token('pm_card_visa')
@@ -286,15 +286,15 @@ test('an order that never reached Stripe expires, and can be paid later', async 
   const down = loseRequest()
   shop.stripe.faults.add(down)
   const pressed = press(shop)
-  await pass(30_000)
+  await advanceTime(30_000)
   shop.stripe.faults.remove(down)
   await shop.payments.close()
   await pressed
   expect((await entryOf(shop))?.state).toBe('pending')
   shop.payments = shop.newBackend()
-  await pass(3 * HOUR_MS)
+  await advanceTime(3 * HOUR_MS)
   shop.payments.start()
-  await pass(1000)
+  await advanceTime(1000)
   expect((await entryOf(shop))?.state).toBe('rejected')
   expect(await press(shop)).toMatchObject({ status: 'succeeded' })
   await shop.payments.close()
@@ -333,7 +333,7 @@ test('charges the new card, not the unsent one, when a closed page is reopened w
   const isDown = (async () => await Promise.reject(new TypeError('fetch failed'))) as typeof fetch
   const closed = shop.newPage({ journal, fetch: isDown })
   const pressed = closed.charge({ ...chairs, paymentMethod: token }, order)
-  await pass(1000)
+  await advanceTime(1000)
   await Promise.all([settled(closed.close()), pressed.catch(() => {})])
   const page = shop.newPage({ journal })
   expect(await page.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown' })
@@ -387,10 +387,10 @@ test(
       await page.charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, { operationId })
     const outcomes = await settled(Promise.all(ids.map(pay)))
     expect(new Set(outcomes.map(({ status }) => status))).toEqual(new Set(['succeeded']))
-    await pass(10 * 60_000)
+    await advanceTime(10 * 60_000)
     expect(most).toBe(4)
     isDown = false
-    await pass(10 * 60_000)
+    await advanceTime(10 * 60_000)
     expect(told.toSorted()).toEqual(ids)
     await shop.payments.close()
   },
@@ -404,7 +404,7 @@ test('retries onPaid within seconds after a deadlock', async () => {
   }
   const shop = openShop({ backend: { onPaid } })
   expect(await press(shop)).toMatchObject({ status: 'succeeded' })
-  await pass(10_000)
+  await advanceTime(10_000)
   expect(calls).toHaveLength(3)
   expect(shop.errors).toEqual([])
 })
@@ -441,7 +441,7 @@ test('does not run onFailed when the shop cancels a processing debit', async () 
   expect(await press(shop, 'pm_sepaDebit_successDelayed_de')).toMatchObject({ status: 'accepted' })
   expect(await settled(shop.payments.cancel('order-991'))).toBe('canceled')
   shop.payments.start()
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(shop.failed).toEqual([])
   await shop.payments.close()
 })
@@ -476,7 +476,7 @@ test('fails fast on an expired secret key, and reports the error once a minute',
     expect(await press(shop)).toMatchObject({ status: 'rejected', rejection: { code: 'not-possible' } })
   expect(Date.now() - beganAtMs).toBeLessThan(5000)
   expect(shop.errors).toHaveLength(1)
-  await pass(60_000)
+  await advanceTime(60_000)
   await press(shop)
   expect(shop.errors).toHaveLength(2)
 })
@@ -494,7 +494,7 @@ test('finds the status of an order whose ID a proxy has URL-decoded', async () =
 test('returns unknown at once and reports one error if the secret key expires mid-payment', async () => {
   const shop = openShop()
   await opened(shop)
-  await pass(120_000)
+  await advanceTime(120_000)
   shop.stripe.faults.add(status(401))
   const beganAtMs = Date.now()
   expect(await press(shop)).toMatchObject({ status: 'unknown' })

@@ -5,7 +5,7 @@ import { status } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
 import { DISABLED_DEPLOYMENT } from '../../support/host-error.ts'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { PACK } from './checkout/hosted-shop.ts'
 import {
   DECLINED,
@@ -189,7 +189,7 @@ test.each([5, 600])(
     setTimeout(() => shop.stripe.faults.clear(), seconds * 1000)
     while (response.status === 503) {
       // A tab in the background wakes late.
-      await pass(Number(response.headers.get('retry-after')) * 1000 + 60_000)
+      await advanceTime(Number(response.headers.get('retry-after')) * 1000 + 60_000)
       await settled(shop.payments.resume())
       response = await settled(shop.ask('charges', { method: 'POST', headers, body }))
     }

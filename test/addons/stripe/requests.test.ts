@@ -225,14 +225,14 @@ test('serializes a Date in metadata the same way for Stripe and all other writes
     stripe: { metadata: { placed: placed as unknown as string } },
   })
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const metadata = { placed }
   await billing.charge({ ...coffee, metadata }, order)
   await billing.recordUsage({ meter: 'm', quantity: 1, metadata }, order)
   await billing.consumeCredits({ amount: 1, metadata }, order)
   const create = shop.stripe.ledger.requests.find(({ kind }) => kind === 'create')
   expect(new URLSearchParams(create?.body).get('metadata[placed]')).toBe(placed.toISOString())
-  expect(receiver.ledger.effects.map(({ params }) => params['metadata'])).toEqual(
+  expect(fakeApi.ledger.effects.map(({ params }) => params['metadata'])).toEqual(
     Array.from({ length: 3 }, () => ({ placed: placed.toISOString() })),
   )
 })

@@ -5,7 +5,7 @@ import type { ChargeOnlyOptions, NewPayment, PaidSession, StripePayments } from 
 import { status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { describe, expect, expectTypeOf, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { PACK } from './checkout/hosted-shop.ts'
 import { DEBIT, HOUR_MS, MINUTE_MS } from './guarantees/actions.ts'
 import { chairs, openShop } from './shop.ts'
@@ -62,7 +62,7 @@ describe('nextOrderId', () => {
   test('leads back to an order that a restore has lost, which is not paid again', async () => {
     const { shop, stripe, buy } = setUp()
     await buy('pack:ada:1')
-    await pass(72 * HOUR_MS)
+    await advanceTime(72 * HOUR_MS)
     const restored = shop.newBackend({ journal: memoryJournal() })
     await buy(await settled(restored.nextOrderId('pack:ada', { used: ['pack:ada:2'] })), undefined, restored)
     expect([shop.told, stripe.ledger.charges.length]).toEqual([['pack:ada:1'], 1])
@@ -113,10 +113,10 @@ describe('start({ replace: true })', () => {
     for (const version of [1, 2, 3]) {
       versions.push(shop.newBackend({ onPaid: () => void calls.push(version) }))
       versions.at(-1)?.start({ replace: true })
-      await pass(1000)
+      await advanceTime(1000)
     }
     await buy('pack:ada:1', undefined, versions[0])
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(calls).toEqual([3])
     await Promise.all(versions.map((payments) => payments.close()))
   })
@@ -126,7 +126,7 @@ describe('start({ replace: true })', () => {
     const other = shop.newBackend({ scope: 'other/test' })
     for (const payments of [shop.payments, other]) payments.start({ replace: true })
     await buy('pack:ada:1')
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(shop.told).toEqual(['pack:ada:1'])
     await Promise.all([shop.payments.close(), other.close()])
   })

@@ -10,7 +10,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe as StandIn } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { describe, expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -77,7 +77,7 @@ describe('retries of a meter event', () => {
     const { stripe, billing } = setUp(faults)
     const outcome = billing.recordUsage(used, job)
     if (what.includes('forgot')) {
-      while (stripe.ledger.usage.length === 0) await pass(1)
+      while (stripe.ledger.usage.length === 0) await advanceTime(1)
       stripe.forgetKeys()
     }
     const key = stripe.ledger.requests[0]?.key
@@ -99,7 +99,7 @@ describe('retries of a meter event', () => {
       ),
     )
     expect(queued[0]).toMatchObject({ status: 'queued' })
-    await pass(120_000)
+    await advanceTime(120_000)
     expect(stripe.ledger.usage).toHaveLength(50)
     await settled(billing.close())
   })
@@ -124,7 +124,7 @@ describe('age limits of a meter event', () => {
     const { stripe, billing } = setUp([loseResponse({})])
     await settled(billing.recordUsage(used, job))
     stripe.faults.clear()
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     const { length } = stripe.ledger.requests
     expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason: 'window-over' })
     expect(stripe.ledger.requests).toHaveLength(length)
@@ -154,7 +154,7 @@ describe('a 500 that Stripe cached under the Idempotency-Key', () => {
     const { stripe, billing } = setUp([savedFailure(500, { afterEffect: true, times: 1 }), savedFailure(500)])
     for (const hours of [20, 5]) {
       await settled(billing.recordUsage(used, job))
-      await pass(hours * 3_600_000)
+      await advanceTime(hours * 3_600_000)
     }
     stripe.faults.clear()
     expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'unknown', reason: 'window-over' })
@@ -177,11 +177,11 @@ test('cancels usage as too-late once usefulUntil has passed', async () => {
   const { stripe, billing } = setUp([status(401)], { dialect: stripeUsage({ usefulUntil }) })
   for (const customer of ['cus_1', 'cus_2'])
     await settled(billing.recordUsage({ ...used, customer }, { operationId: customer }))
-  await pass(DAY_MS / 2)
+  await advanceTime(DAY_MS / 2)
   stripe.faults.clear()
   const late = { ...used, occurredAt: new Date(Date.now() - 2 * DAY_MS) }
   expect(await settled(billing.recordUsage(late, job))).toMatchObject({ status: 'canceled', by: 'too-late' })
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   await settled(billing.resume())
   expect(stripe.ledger.usage).toMatchObject([{ customer: 'cus_2' }])
 })
@@ -208,9 +208,9 @@ test.each(['at once', 'in turn'])(
           (error: unknown) => String(Object(error).field),
         ),
       )
-      if (how === 'in turn') await pass(1)
+      if (how === 'in turn') await advanceTime(1)
     }
-    await pass(60_000)
+    await advanceTime(60_000)
     expect(await Promise.all(ends)).toEqual(['counted', 'counted', 'quantity', 'counted'])
     expect(stripe.ledger.usage.reduce((sum, { value }) => sum + value, 0)).toBeCloseTo(25 / 3, 12)
   },
@@ -220,7 +220,7 @@ test('retryRejected() puts the new key in both the header and the body', async (
   const { stripe, billing } = setUp()
   const early = { ...used, occurredAt: new Date(Date.now() + 600_000) }
   expect(await settled(billing.recordUsage(early, job))).toMatchObject({ status: 'rejected' })
-  await pass(600_000)
+  await advanceTime(600_000)
   const again = retryRejected(billing, { kind: 'usage', subject: 'exports', ...job })
   expect(await settled(again)).toMatchObject({ status: 'succeeded' })
   const [first, second] = stripe.ledger.requests

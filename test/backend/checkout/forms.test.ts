@@ -12,7 +12,7 @@ import { byKey, cardDialect } from '../../support/card-provider.ts'
 import { loseRequest, loseResponse, respondWith } from '../../support/providers/index.ts'
 import type { Fault } from '../../support/providers/index.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../../support/releases.ts'
-import { pass, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 import { describeForms, formDialect, linkTo, openFormShop } from './form-shop.ts'
 import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
 
@@ -87,7 +87,7 @@ describe('a form', () => {
     expect([await click(), await click(5000, 'EUR'), await ask()]).toEqual([linkTo(1), linkTo(1), linkTo(1)])
     expect(provider.posts.map((body) => JSON.parse(body))).toEqual([{ amount: 5000, currency: 'eur', order: ORDER }])
     provider.set(1, 'paid')
-    await pass(3000)
+    await advanceTime(3000)
     expect([await ask(), await click(4000)]).toEqual(['200 succeeded 5000', '200 succeeded 5000'])
     expect(parcels).toEqual(['form-1'])
     expect(provider.gets).toHaveLength(2)
@@ -143,7 +143,7 @@ describe.each([{ key: 'none' }, { key: { header: 'Idempotency-Key' } }] as const
     ])('ends after %s (%#), and the next click gets a form', async (cause, fault) => {
       const { ask, click, listAlerts, pay, provider, readLog } = openFormShop({ dialect: formDialect(options) })
       provider.nextPosts.push(fault)
-      if ((await click()) === CHECKING) await pass(MINUTE_MS)
+      if ((await click()) === CHECKING) await advanceTime(MINUTE_MS)
       expect([await pay('hosted', { key: 'click-1' }), await ask()]).toEqual([NOT_POSSIBLE, UNPAID])
       expect(await listAlerts()).toEqual([`rejected ${cause}`])
       expect(readLog()).toContain(`got no payment session from the provider (${cause})`)
@@ -183,11 +183,11 @@ describe('only a stored form is handed out', () => {
     const other = openFormShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
     provider.nextPosts.push((forward) => new Promise((resolve) => setTimeout(() => resolve(forward()), 5000)))
     const late = summarize(frozen.routes.handle(createTry('hosted', { key: 'first' })))
-    await pass(1000)
+    await advanceTime(1000)
     expect(await other.click()).toBe(linkTo(1))
     expect(await settled(late)).toBe(linkTo(1))
     expect([provider.forms.length, await other.listAlerts()]).toEqual([2, []])
-    expect((await viewsOf(other.billing)).map(({ outcome }) => outcome.status)).toEqual(['rejected', 'accepted'])
+    expect((await listAllEntries(other.billing)).map(({ outcome }) => outcome.status)).toEqual(['rejected', 'accepted'])
   })
 })
 
@@ -198,7 +198,7 @@ describe('a request for a form that is still in flight', () => {
     provider.nextPosts.push(hang)
     provider.onGet = respondWith(200, { id: 'form-1', status: 'open', link: 'https://pay.test/form-1' })
     void routes.handle(createTry('hosted'))
-    await pass(1000)
+    await advanceTime(1000)
     expect([await ask(), provider.gets.length]).toEqual([CHECKING, 1])
   })
 
@@ -209,9 +209,9 @@ describe('a request for a form that is still in flight', () => {
     const paid = Response.json({ id: 'form-0', status: 'paid' })
     provider.nextPosts.push(() => new Promise((resolve) => setTimeout(resolve, 5000, paid)))
     void routes.handle(createTry('hosted'))
-    await pass(1000)
+    await advanceTime(1000)
     await other.ask()
-    await pass(5000)
+    await advanceTime(5000)
     expect(await other.listAlerts()).toEqual(['contradicted form-0'])
   })
 })
@@ -260,10 +260,10 @@ describe('a changed cart', () => {
     await click(5000)
     await click(4000)
     provider.onGet = (forward, id) => (id === 'form-1' ? respondWith(500)(forward) : forward())
-    await pass(3000)
+    await advanceTime(3000)
     expect([await click(3000), await ask(), await click(4000)]).toEqual([CHECKING, CHECKING, linkTo(2)])
     provider.onGet = undefined
-    await pass(3000)
+    await advanceTime(3000)
     expect(await click(3000)).toBe(linkTo(3))
   })
 
@@ -272,7 +272,7 @@ describe('a changed cart', () => {
     await click(5000)
     await click(4000)
     provider.set(1, 'processing')
-    await pass(3000)
+    await advanceTime(3000)
     expect([await click(3000), await click(4000)]).toEqual(['200 processing', '200 processing'])
   })
 
@@ -319,10 +319,10 @@ describe('a second payment', () => {
       await click(5000)
       await click(4000)
       provider.set(first, 'paid')
-      await pass(3000)
+      await advanceTime(3000)
       await ask()
       provider.set(second, 'paid')
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
       const asked = provider.gets.length
       await ask()
       expect(provider.gets).toHaveLength(asked)
@@ -346,7 +346,7 @@ describe('a second payment', () => {
     await click(4000)
     provider.set(1, 'paid')
     await settled(routes.refresh(ORDER))
-    await pass(1000)
+    await advanceTime(1000)
     provider.set(2, 'paid')
     await settled(routes.refresh(ORDER))
     await settled(routes.refresh(ORDER))
@@ -499,7 +499,7 @@ describe('an old form', () => {
       counts.push(provider.gets.length)
     }
     billing.start()
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     counts.push(provider.gets.length)
     await settled(reconcile(billing))
     expect([...counts, provider.gets.length]).toEqual([1, 1, 2, 2, 3])
@@ -575,7 +575,7 @@ describe('an error with a cause', () => {
     provider.nextPosts.push(loseResponse)
     provider.onPost = respondWith(422)
     expect(await pay('ok-1')).toBe(CHECKING)
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect([await pay('ok-2'), provider.charges.length]).toEqual([CHECKING, 1])
   })
 
@@ -628,10 +628,10 @@ describe('the page', () => {
     const { pay, states } = openPage(shop)
     expect(await pay()).toMatchObject({ status: 'incomplete', canPay: true, data: { id: 'form-1' } })
     states.length = 0
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(states).toEqual([])
     await shop.click(4000)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(states).toMatchObject([{ data: { id: 'form-2' } }])
   })
 
@@ -645,7 +645,7 @@ describe('the page', () => {
     }
     const { pay, states } = openPage({ ...shop, routes: { ...shop.routes, handle } })
     expect(await pay()).toMatchObject({ status: 'unpaid' })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(states.filter(({ status }) => status === 'declined')).toEqual([])
   })
 })
@@ -696,7 +696,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
     const shop = openFormShop()
     shop.provider.nextPosts.push(hang)
     void shop.routes.handle(createTry('hosted'))
-    await pass(1000)
+    await advanceTime(1000)
     const { hosted: _, ...charge } = describeForms().writes.charge!
     const dialect = release.apiDialect(describeForms({ writes: { charge } }))
     const journal: JournalStore = { ...shop.options.journal!, isGone: () => Promise.resolve(true) }
@@ -727,7 +727,7 @@ describe('after a 429', () => {
     expect(seconds.filter(Boolean)).toEqual([1, 3, 7, 15, 31])
     provider.onGet = undefined
     provider.set(7, 'paid')
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(await settled(billing.resume())).toMatchObject({ lookUps: { total: FORM_COUNT } })
     expect(parcels).toEqual(['form-7'])
   })
@@ -737,7 +737,7 @@ describe('after a 429', () => {
     provider.nextPosts.push(() => Response.json({}, { status: 429, headers: { 'retry-after': '10' } }))
     await click()
     const resuming = billing.resume()
-    await pass(9000)
+    await advanceTime(9000)
     expect(provider.gets).toEqual([])
     await settled(resuming)
     expect(provider.gets).toHaveLength(FORM_COUNT)
@@ -778,7 +778,7 @@ describe('after a 429', () => {
     const { billing, provider } = await openBusyShop()
     provider.onGet = respondWith(429)
     billing.start()
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(provider.gets.length).toBeGreaterThan(3)
     expect(provider.gets.length).toBeLessThan(12)
   })

@@ -6,7 +6,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { DAY_MS } from '../../../src/core/model/time.ts'
 import { cardDialect } from '../../support/card-provider.ts'
 import { findFreePort } from '../../support/free-port.ts'
-import { pass, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
 
 const alter = (init: RequestInit): Request => new Request(createTry('ok'), init)
@@ -32,7 +32,7 @@ test.each<[string, () => Request]>([
 ])('responds with %s to a bad request, and stores nothing (%#)', async (answer, createRequest) => {
   const { billing, routes } = openShop()
   expect(await summarize(routes.handle(createRequest()))).toBe(answer)
-  expect(await viewsOf(billing)).toEqual([])
+  expect(await listAllEntries(billing)).toEqual([])
 })
 
 test("takes a wallet's token of 16 kB", async () => {
@@ -102,14 +102,14 @@ describe('a client with backend()', () => {
     }
     const tab = createBillingClient({ ...options, fetch: (...args) => send(...args).then(() => new Promise(() => {})) })
     void tab.charge({ amount: 5000, currency: 'eur', paymentMethod: 'ok' }, { operationId: ORDER })
-    await pass(100)
+    await advanceTime(100)
     await settled(tab.close({ withinMs: 0 }))
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
 
     const charge = vi.fn()
     const stop = createBillingClient({ ...options, fetch: send, onSettled: { charge } }).start()
     // A start with open entries waits for up to 2 s.
-    await pass(2000)
+    await advanceTime(2000)
     stop()
     expect(charge.mock.lastCall?.[0]).toMatchObject({ status: 'succeeded' })
     expect(send.mock.calls.map(([, init]) => init?.method)).toEqual(['POST', 'GET'])

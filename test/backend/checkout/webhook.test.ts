@@ -7,7 +7,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { DAY_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { loseRequest, loseResponse, postJson, respondWith } from '../../support/providers/index.ts'
 import type { Fault } from '../../support/providers/index.ts'
-import { pass, quiet, settled, virtualTime, vouch } from '../../support/world.ts'
+import { advanceTime, flushPending, settled, virtualTime, recordNotApplied } from '../../support/world.ts'
 import { CARDS, FORMS, NAMES } from './dialects/provider-shop.ts'
 import { createTry, openShop, ORDER, ref } from './shop.ts'
 import { makeUpEvent, openWebhookShop, WEBHOOK_URL } from './webhook-shop.ts'
@@ -39,7 +39,7 @@ describe.each(NAMES)('%s', (name) => {
       provider.requests.length = 0
       await settled(Promise.all([webhook.handle(createEvent()), webhook.handle(createEvent())]))
       expect(receipts).toHaveLength(1)
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
       expect(await deliver()).toBe(200)
       expect([receipts.length, provider.requests.length, reports]).toEqual([1, 1, []])
     })
@@ -58,9 +58,9 @@ describe.each(NAMES)('%s', (name) => {
       provider.requests.length = 0
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(503)
       provider.pay()
-      await pass(2999)
+      await advanceTime(2999)
       expect([await deliver(), provider.gets.length, receipts, reports]).toEqual([503, 1, [], []])
-      await pass(1)
+      await advanceTime(1)
       expect([await deliver(), receipts.length]).toEqual([200, 1])
     })
 
@@ -71,7 +71,7 @@ describe.each(NAMES)('%s', (name) => {
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(isMollie ? 200 : 503)
       provider.capture()
       expect([await deliver(), receipts]).toEqual([503, []])
-      await pass(3000)
+      await advanceTime(3000)
       expect([await deliver(), receipts.length]).toEqual([200, 1])
     })
 
@@ -90,7 +90,7 @@ describe.each(NAMES)('%s', (name) => {
         const startMs = Date.now()
         expect(await deliver()).toBe(503)
         expect(Date.now() - startMs).toBeLessThanOrEqual(8000)
-        await pass(5 * MINUTE_MS)
+        await advanceTime(5 * MINUTE_MS)
       }
       provider.onGet = undefined
       expect([await deliver(), receipts.length]).toEqual([200, 1])
@@ -103,7 +103,7 @@ describe.each(NAMES)('%s', (name) => {
       await payUnseen()
       const send = async () => `${(await webhook.handle(createEvent())).status}, shipped ${shipped}`
       expect(await settled(Promise.all([send(), sleep(5000).then(send)]))).toEqual(['200, shipped 1', '200, shipped 1'])
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
       expect(shipped).toBe(1)
     })
 
@@ -121,7 +121,7 @@ describe.each(NAMES)('%s', (name) => {
       const money = { amount: 4000, currency: 'EUR', value: '40.00' }
       provider.latest.overrides = { amount: isMollie ? money : 4000, amount_money: money, balances: undefined }
       expect(await deliver()).toBe(200)
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
       expect([await deliver(), receipts, reports]).toEqual([200, [], []])
       expect(await listAlerts()).toHaveLength(1)
     })
@@ -129,7 +129,7 @@ describe.each(NAMES)('%s', (name) => {
     test('is neither shipped again nor reported after pruning and a partial refund', async () => {
       const { billing, buy, deliver, provider, receipts, reports } = openWebhookShop(name)
       await buy()
-      await pass(60 * DAY_MS)
+      await advanceTime(60 * DAY_MS)
       expect(await settled(prune(billing, { bodiesAfterMs: 0 }))).toMatchObject({ bodies: 1 })
       provider.refund(provider.latest, 1000)
       expect([await deliver(), receipts.length, reports]).toEqual([200, 1, []])
@@ -153,7 +153,7 @@ describe.each(NAMES)('%s', (name) => {
       expect(readLog()).toContain('webhook failed')
       provider.onGet = undefined
       isDown = false
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
       expect([await deliver(), receipts.length, reports]).toEqual([200, 1, []])
     })
   })
@@ -191,7 +191,7 @@ describe.each(NAMES)('%s', (name) => {
       await beginElsewhere()
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(503)
       provider.authorize()
-      await pass(10_000)
+      await advanceTime(10_000)
       expect([await deliver(makeUpEvent(name, provider.latest.id)), reports]).toEqual([isMollie ? 200 : 503, []])
     })
 
@@ -201,16 +201,16 @@ describe.each(NAMES)('%s', (name) => {
       provider.refund(provider.latest, 1000)
       expect([await deliver(event.clone()), reports.length]).toEqual([200, 1])
       provider.refund(provider.latest, 4000)
-      await pass(10_000)
+      await advanceTime(10_000)
       expect([await deliver(event), reports.length]).toEqual([200, name === 'razorpay' ? 2 : 1])
     })
 
     test('is fetched once in 10 s', async () => {
       const { deliver, provider } = await openWithUnknownPayment()
       await deliver()
-      await pass(9999)
+      await advanceTime(9999)
       expect([await deliver(), provider.gets.length]).toEqual([503, 1])
-      await pass(1)
+      await advanceTime(1)
       expect([await deliver(), provider.gets.length]).toEqual([200, 2])
     })
 
@@ -230,7 +230,7 @@ describe.each(NAMES)('%s', (name) => {
         const startMs = Date.now()
         expect(await deliver()).toBe(503)
         expect(Date.now() - startMs).toBeLessThanOrEqual(8000)
-        await pass(5 * MINUTE_MS)
+        await advanceTime(5 * MINUTE_MS)
       }
       provider.onGet = undefined
       expect([await deliver(), reports.length]).toEqual([200, 1])
@@ -270,7 +270,7 @@ describe.each(NAMES)('%s', (name) => {
       const { deliver, payUnseen, provider, receipts, webhook } = openWebhookShop(name)
       await payUnseen()
       for (const round of ['a', 'b']) {
-        await pass(10_000)
+        await advanceTime(10_000)
         provider.requests.length = 0
         const flood = Array.from({ length: 50 }, (_, index) => webhook.handle(makeUpEvent(name, round + index)))
         expect((await settled(Promise.all(flood))).filter(({ status }) => status === 503)).toHaveLength(30)
@@ -286,10 +286,10 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     const { deliver, pay, provider, receipts, reports } = openWebhookShop(name)
     provider.onPost = loseResponse
     await pay()
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     expect([await deliver(), receipts]).toEqual([503, []])
     provider.onPost = undefined
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect([await deliver(), receipts.length, provider.charges.length, reports]).toEqual([200, 1, 1, []])
   })
 
@@ -297,7 +297,7 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     const { deliver, pay, provider, receipts, reports } = openWebhookShop(name)
     provider.onPost = loseResponse
     await pay()
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     expect([await deliver(), receipts, provider.charges.length, reports.length]).toEqual([200, [], 1, 1])
   })
 
@@ -308,7 +308,7 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     provider.onPost = loseRequest
     await pay()
     provider.onPost = undefined
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     for (const id of ['missing', provider.latest.id]) expect(await deliver(makeUpEvent(name, id))).toBe(200)
     expect(provider.charges).toEqual([])
   })
@@ -317,7 +317,7 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     const { deliver, provider, receipts, reports, routes } = openWebhookShop(name)
     provider.onPost = async (forward) => (await Promise.all([Promise.resolve(forward()), sleep(2000)]))[0]
     const click = routes.handle(createTry('ok'))
-    while (provider.payments.length === 0) await quiet()
+    while (provider.payments.length === 0) await flushPending()
     expect(await deliver()).toBe(503)
     await settled(click)
     expect([await deliver(), receipts.length, provider.posts.length, reports]).toEqual([200, 1, 1, []])
@@ -338,11 +338,11 @@ describe.each(FORMS)('a form at %s', (name) => {
   test('is noticed if it is paid after it was closed', async () => {
     const { begin, billing, deliver, provider, receipts, reports } = openWebhookShop(name)
     await begin()
-    await pass(DAY_MS)
-    await vouch(billing, ref)
+    await advanceTime(DAY_MS)
+    await recordNotApplied(billing, ref)
     expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(503)
     provider.pay()
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect([await deliver(), await deliver(), receipts.length, reports]).toEqual([200, 200, 1, []])
   })
 
@@ -374,7 +374,7 @@ test.each([
   expect([await deliver(), reports.length]).toEqual([503, 0])
 
   provider.onGet = undefined
-  await pass(MINUTE_MS)
+  await advanceTime(MINUTE_MS)
   expect([await deliver(), reports.length]).toEqual([200, 1])
 })
 
@@ -385,11 +385,11 @@ test('leaves the handler of a frozen process to resume()', async () => {
   })
   await frozen.payUnseen()
   void frozen.webhook.handle(frozen.createEvent())
-  await pass(5000)
+  await advanceTime(5000)
   await settled(frozen.billing.close({ withinMs: 0 }))
   const { billing, deliver, receipts } = openWebhookShop('razorpay', { provider: frozen.provider, client: { journal } })
   expect([await deliver(), receipts]).toEqual([200, []])
-  await pass(10 * MINUTE_MS)
+  await advanceTime(10 * MINUTE_MS)
   await settled(billing.resume())
   expect(receipts).toHaveLength(1)
 })
@@ -427,7 +427,7 @@ test('keeps nothing of the events in a flood', { tags: 'full' }, async () => {
     }
     // Finalizers free the streams only after the first collection.
     for (let round = 0; round < 3; round += 1) {
-      await quiet()
+      await flushPending()
       collectGarbage()
     }
     return process.memoryUsage().heapUsed

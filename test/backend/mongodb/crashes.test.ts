@@ -34,15 +34,15 @@ async function chargeAll({ billing }: World, orders: readonly string[]): Promise
   await Promise.all(orders.map((order) => vi.waitFor(() => charge(order), PATIENT)))
 }
 
-async function expectBilledOnce({ journal, receiver }: World, orders: readonly string[]): Promise<void> {
+async function expectBilledOnce({ journal, fakeApi }: World, orders: readonly string[]): Promise<void> {
   const { entries } = await journal.list({ states: ['succeeded'] }, 100)
   expect(entries.map(({ operationId }): string => operationId).toSorted()).toEqual(orders.toSorted())
-  expect(receiver.ledger.effects).toHaveLength(orders.length)
+  expect(fakeApi.ledger.effects).toHaveLength(orders.length)
 }
 
 /** Starts the workers together, and returns the signal or exit code of each. */
 async function runWorkers(shop: World & { url: string }, workers: readonly (readonly string[])[]) {
-  const api = await startServer(shop.receiver)
+  const api = await startServer(shop.fakeApi)
   onTestFinished(() => api.close())
   const program = await bundleProgram(join(import.meta.dirname, '../../crash/programs/mongodb-worker.ts'))
   const children = workers.map((args) =>
@@ -62,7 +62,7 @@ async function countSentBeforeFlush(shop: World, servers: readonly MongoServer[]
 
   const charging = chargeAll(shop, ORDERS)
   await Promise.race([charging, sleep(3000)])
-  const sent = shop.receiver.ledger.requests.length
+  const sent = shop.fakeApi.ledger.requests.length
 
   await Promise.all(releases.map((release) => release()))
   await charging
@@ -81,10 +81,10 @@ describe('a standalone server', () => {
       ['response', 'sent'],
     ])
     expect(exits).toEqual(['SIGKILL', 'SIGKILL'])
-    expect(shop.receiver.ledger.effects).toHaveLength(1)
+    expect(shop.fakeApi.ledger.effects).toHaveLength(1)
     vi.useFakeTimers({ toFake: ['Date'], now: Date.now() + 300_000, shouldAdvanceTime: true })
     onTestFinished(() => void vi.useRealTimers())
-    await shop.another({ baseUrl }).resume()
+    await shop.anotherClient({ baseUrl }).resume()
     await expectBilledOnce(shop, ['unsent', 'sent'])
   })
 
@@ -182,7 +182,7 @@ describe('a replica set of three', () => {
     const worker = ['never', ...ORDERS]
     expect((await runWorkers(shop, [worker, worker])).exits).toEqual([0, 0])
     await expectBilledOnce(shop, ORDERS)
-    expect(shop.receiver.ledger.requests).toHaveLength(ORDERS.length)
+    expect(shop.fakeApi.ledger.requests).toHaveLength(ORDERS.length)
   })
 
   test('sends nothing until a secondary has flushed the entry to disk', async () => {
@@ -213,7 +213,7 @@ describe('a replica set of three', () => {
     // A journal that did not wait for a majority would finish its charges now.
     await sleep(500)
     const listed = (await shop.journal.list({}, 100)).entries.length
-    const sent = shop.receiver.ledger.requests.length
+    const sent = shop.fakeApi.ledger.requests.length
     await clients[0]!.close()
     await servers[0]!.crash()
     await setLag([1, 2], 'off')

@@ -21,7 +21,7 @@ import { installPackage } from '../../support/installed-package.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
 import type { MongoServer } from '../../support/mongodb.ts'
 import { FakeRazorpay } from '../../support/providers/index.ts'
-import { BASE_URL, coffee, SCOPE, setUp, viewsOf } from '../../support/world.ts'
+import { BASE_URL, coffee, SCOPE, setUp, listAllEntries } from '../../support/world.ts'
 
 const usage = { meter: 'exports', quantity: 3 }
 
@@ -42,17 +42,17 @@ for (const version of ['mongoose', 'mongoose-5']) {
       const connection = connect(version)
       const handled: string[] = []
       const handle = ({ kind }: { kind: string }): void => void handled.push(kind)
-      const { another, receiver } = setUp({
-        receiver: { faults: [loseResponse({ attempt: 1 })] },
+      const { anotherClient, fakeApi } = setUp({
+        fakeApi: { faults: [loseResponse({ attempt: 1 })] },
         client: { retry: { baseDelayMs: 0 }, onSettled: { charge: handle, usage: handle, credits: handle } },
       })
       for (let run = 0; run < 2; run++) {
-        await using billing = another({ journal: mongoJournal(connection) })
+        await using billing = anotherClient({ journal: mongoJournal(connection) })
         expect((await billing.charge(coffee, order)).status).toBe('succeeded')
         expect((await billing.recordUsage(usage, order)).status).toBe('succeeded')
         expect((await billing.consumeCredits({ amount: 4, account: 'acc_1' }, order)).status).toBe('succeeded')
       }
-      expect(receiver.ledger.effects).toHaveLength(3)
+      expect(fakeApi.ledger.effects).toHaveLength(3)
       expect(handled).toEqual(['charge', 'usage', 'credits'])
     })
 
@@ -113,38 +113,38 @@ for (const version of ['mongoose', 'mongoose-5']) {
     })
 
     test('tenants deliver the queued writes of every scope', async () => {
-      const { another, journal, receiver } = setUp({ journal: mongoJournal(connect(version)) })
+      const { anotherClient, journal, fakeApi } = setUp({ journal: mongoJournal(connect(version)) })
       for (const scope of ['org_1/test', 'org_2/test']) {
-        await using signedOut = another({ scope, credentials: () => Promise.reject(new Error('Signed out.')) })
+        await using signedOut = anotherClient({ scope, credentials: () => Promise.reject(new Error('Signed out.')) })
         await signedOut.recordUsage(usage, order)
       }
-      expect(receiver.ledger.effects).toEqual([])
+      expect(fakeApi.ledger.effects).toEqual([])
       await using tenants = createTenants({
         baseUrl: BASE_URL,
         journal,
-        fetch: receiver.fetch,
+        fetch: fakeApi.fetch,
         credentials: ({ scope }) => ({ scope, headers: { authorization: `Bearer ${scope}` } }),
       })
       await tenants.resume()
-      expect(receiver.ledger.effects).toHaveLength(2)
+      expect(fakeApi.ledger.effects).toHaveLength(2)
     })
 
     test('prune removes old usage, and keeps charges and alerts', async () => {
-      const { billing, another, receiver } = setUp({
+      const { billing, anotherClient, fakeApi } = setUp({
         journal: mongoJournal(connect(version)),
-        receiver: { faults: [wrongReceipt({ when: ({ body }) => body.includes('wrong'), fields: { amount: 1 } })] },
+        fakeApi: { faults: [wrongReceipt({ when: ({ body }) => body.includes('wrong'), fields: { amount: 1 } })] },
       })
       await billing.charge(coffee, order)
       await billing.charge({ ...coffee, description: 'wrong' }, { operationId: 'order-wrong' })
       await billing.recordUsage(usage, order)
       vi.useFakeTimers({ toFake: ['Date'], now: Date.now() + 50 * 86_400_000 })
       onTestFinished(() => void vi.useRealTimers())
-      const later = another()
+      const later = anotherClient()
       expect(await prune(later)).toMatchObject({ bodies: 1, operations: 1 })
-      expect(await viewsOf(later)).toMatchObject([{ kind: 'charge' }, { kind: 'charge' }])
+      expect(await listAllEntries(later)).toMatchObject([{ kind: 'charge' }, { kind: 'charge' }])
       expect(await findAlerts(later)).toMatchObject([{ reason: 'unknown' }])
       expect(await later.charge(coffee, order)).toMatchObject({ status: 'succeeded', source: 'journal' })
-      expect(receiver.ledger.effects).toHaveLength(3)
+      expect(fakeApi.ledger.effects).toHaveLength(3)
     })
 
     test(

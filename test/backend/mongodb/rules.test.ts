@@ -157,7 +157,7 @@ describe('writes', () => {
   })
 
   test('sends nothing for a body that is too large for a document', async () => {
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     const charge = billing.charge(
       { ...coffee, metadata: { note: 'x'.repeat(9 * 2 ** 20) } },
       { operationId: 'order-1' },
@@ -166,7 +166,7 @@ describe('writes', () => {
       name: 'JournalUnavailableError',
       message: expect.stringContaining('too large'),
     })
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
   })
 
   test('counts the bytes of all revisions against the size limit', async () => {
@@ -270,9 +270,9 @@ describe.each([
 ])('after %s', (_, disturb) => {
   test.each(['insert', 'update'])('charges once if it was of the %s', async (command) => {
     await disturb(command)
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     expect((await billing.charge(coffee, { operationId: 'order-1' })).status).toBe('succeeded')
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test.each([
@@ -307,10 +307,10 @@ describe('failures', () => {
   })
 
   test('gives up and sends nothing if no write is confirmed', { tags: 'full' }, async () => {
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     await fail(['insert'], WTIMEOUT, 'alwaysOn')
     await expect(billing.charge(coffee, { operationId: 'order-1' })).rejects.toMatchObject({ fault: 'unavailable' })
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
   })
 
   test.each([

@@ -100,10 +100,10 @@ describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 },
       const env = { ...binaries, ...process.env, CHECKPOINT_DISABLE: '1', DATABASE_URL: server.url }
       execFileSync('npx', ['--no', '--', ...command], { cwd: folder, env, stdio: 'pipe', timeout: 120_000 })
     }
-    const { receiver, another } = setUp()
+    const { fakeApi, anotherClient } = setUp()
     let handled = 0
     const bill = async (): Promise<void> => {
-      await another({ journal: postgresJournal({ pool, schema }) }).charge(coffee, { operationId: 'order-1' })
+      await anotherClient({ journal: postgresJournal({ pool, schema }) }).charge(coffee, { operationId: 'order-1' })
       const request = new Request('https://shop.example/', { method: 'POST', headers: { 'idempotency-key': 'key-1' } })
       await createInbox({ pool, schema }).once(request, { account: 'ada' }, () => ({ handled: ++handled }))
     }
@@ -112,7 +112,7 @@ describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 },
     migrate('id', 'note')
     await pool.query('SELECT note FROM orders')
     await bill()
-    return { requests: receiver.ledger.requests.length, handled }
+    return { requests: fakeApi.ledger.requests.length, handled }
   }
 
   test('leaves the tables in the schema billonce alone', async () => {

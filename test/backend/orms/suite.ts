@@ -52,7 +52,7 @@ export function testOrm(
   let pool: pg.Pool
   let schema: string
   let journal: ReturnType<typeof postgresJournal>
-  let receiver: Receiver
+  let fakeApi: Receiver
   let billing: BillingClient
   let errors: unknown[]
   /** A mistake in `killConnection` would pass for the failure that it is meant to cause. */
@@ -66,8 +66,8 @@ export function testOrm(
     await pool.query("CREATE TABLE IF NOT EXISTS grants (id text CHECK (id <> 'invalid')); TRUNCATE grants")
     orm = await connect(getUrl())
     journal = postgresJournal({ pool, schema })
-    receiver = createFakeApi()
-    billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: receiver.fetch })
+    fakeApi = createFakeApi()
+    billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', journal, fetch: fakeApi.fetch })
   })
   afterEach(async () => {
     vi.useRealTimers()
@@ -86,7 +86,7 @@ export function testOrm(
     await orm.adapter.transaction(async (tx) => void (await work(tx)))
   const countCharges = async (): Promise<number> => {
     await billing.resume()
-    return receiver.ledger.effects.length
+    return fakeApi.ledger.effects.length
   }
   const killConnection = async (tx: Tx): Promise<void> => {
     isKillPending = true
@@ -140,7 +140,7 @@ export function testOrm(
       })
       expect(await countCharges()).toBe(1)
       expect(await listGrants()).toEqual(['order-1', 'order-2'])
-      expect(JSON.parse(String(receiver.ledger.requests[0]?.body))).toEqual(params)
+      expect(JSON.parse(String(fakeApi.ledger.requests[0]?.body))).toEqual(params)
     })
 
     test('rolls the charge back with the order, or with a nested transaction', async () => {

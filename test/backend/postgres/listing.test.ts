@@ -47,7 +47,7 @@ beforeAll(async () => {
   // A parallel scan tempts the planner only in a large table, unless starting its workers is free.
   pool = new pg.Pool({ connectionString: server.url, options: '-c parallel_setup_cost=0 -c parallel_tuple_cost=0' })
   journal = postgresJournal({ pool })
-  const { billing, receiver } = setUp({ journal })
+  const { billing, fakeApi } = setUp({ journal })
   ;({ key } = await billing.charge(coffee, { operationId: 'order-991' }))
   await billing.charge(declined, { operationId: 'seen' })
   await billing.charge(coffee, { operationId: 'contradicted' })
@@ -72,7 +72,7 @@ beforeAll(async () => {
     await transaction.query('COMMIT')
     transaction.release()
   }
-  receiver.faults.add(status(400, { body: { error: { code: 'bad_deploy' } } }))
+  fakeApi.faults.add(status(400, { body: { error: { code: 'bad_deploy' } } }))
   await enqueue('rejected')
   await enqueue('expired', { sendBeforeMs: 1 })
   await new Promise((resolve) => setTimeout(resolve, 20))

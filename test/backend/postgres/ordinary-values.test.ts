@@ -16,7 +16,7 @@ const ledgers = useLedgers(newDatabase)
 describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
   test('enqueueIn stores the operation of the plain values', async () => {
     const { pool, schema } = ledgers.setUp()
-    const { billing, receiver } = setUp({ journal: postgresJournal({ pool, schema }) })
+    const { billing, fakeApi } = setUp({ journal: postgresJournal({ pool, schema }) })
     onTestFinished(() => billing.close())
 
     const db = await pool.connect()
@@ -28,7 +28,7 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
 
     const outcome = await billing.charge({ ...coffee, amount: 1999, customer: DIGITS }, { operationId: DIGITS })
     expect(outcome).toMatchObject({ status: 'succeeded', key })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('the credits ledger grants once, and closes a hold at its whole maximum', async () => {

@@ -11,13 +11,13 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi 
 import { casesOfRun } from '../../support/length.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
-import { BASE_URL, coffee, SCOPE, viewsOf } from '../../support/world.ts'
+import { BASE_URL, coffee, SCOPE, listAllEntries } from '../../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 
 let server: PostgresServer
 let pool: pg.Pool
-let receiver: Receiver
+let fakeApi: Receiver
 let clients: BillingClient[] = []
 let schemas = 0
 let schema = ''
@@ -31,7 +31,7 @@ afterAll(async () => {
 beforeEach(async () => {
   schema = `enqueue_${++schemas}`
   pool = new pg.Pool({ connectionString: server.url })
-  receiver = createFakeApi()
+  fakeApi = createFakeApi()
   await pool.query('CREATE TABLE IF NOT EXISTS orders (id text PRIMARY KEY)')
   await pool.query('TRUNCATE orders')
 })
@@ -65,7 +65,7 @@ function client(options: Partial<BillingClientOptions> = {}): BillingClient {
     baseUrl: BASE_URL,
     scope: SCOPE,
     journal: postgresJournal({ pool, schema, pollMs: 20 }),
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
     credentials: { authorization: 'Bearer sk_test' },
     ...options,
   })
@@ -104,8 +104,8 @@ test('commits the order with its charge, which a running worker sends once', asy
       timeout: 10_000,
     },
   )
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expect(receiver.ledger.requests.map(({ key }) => key)).toEqual([outcome.key])
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.requests.map(({ key }) => key)).toEqual([outcome.key])
   expect(await orders()).toEqual([{ id: 'order-1' }])
   stop()
 })
@@ -116,10 +116,10 @@ test('hides the entry and sends nothing until the commit', async () => {
   await place(billing, 'order-1')(transaction)
   expect(await billing.resume()).toMatchObject({ total: 0 })
   expect(await client().find({ kind: 'charge', operationId: 'order-1' })).toBeUndefined()
-  expect(receiver.ledger.requests).toEqual([])
+  expect(fakeApi.ledger.requests).toEqual([])
   await end(transaction, 'COMMIT')
   expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each(['ROLLBACK', 'a lost connection'] as const)(
@@ -131,13 +131,13 @@ test.each(['ROLLBACK', 'a lost connection'] as const)(
     expect(outcome.status).toBe('queued')
     await end(transaction, how)
     expect(await billing.resume()).toMatchObject({ total: 0 })
-    expect(await viewsOf(billing)).toEqual([])
+    expect(await listAllEntries(billing)).toEqual([])
     expect(await orders()).toEqual([])
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
     // The operation ID can be reused, even with another amount.
     await inTransaction(place(billing, 'order-1', 999))
     expect(await billing.resume()).toMatchObject({ succeeded: 1 })
-    expect(receiver.ledger.effects.map(({ params }) => params['amount'])).toEqual([999])
+    expect(fakeApi.ledger.effects.map(({ params }) => params['amount'])).toEqual([999])
   },
 )
 
@@ -167,7 +167,7 @@ test('validates built-in and custom writes, and derives the same keys as a direc
       enqueueIn(billing, transaction, 'nothing' as 'charge', coffee, { operationId: 'order-1' }),
     ).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'write' })
   })
-  const views = await viewsOf(billing)
+  const views = await listAllEntries(billing)
   expect(views.map(({ kind, state }) => [kind, state])).toEqual([
     ['usage', 'pending'],
     ['credits', 'pending'],
@@ -178,7 +178,7 @@ test('validates built-in and custom writes, and derives the same keys as a direc
     baseUrl: BASE_URL,
     scope: SCOPE,
     journal: memoryJournal(),
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
   })
   const same = await direct.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' })
   expect(views[0]?.key).toBe(same.key)
@@ -218,9 +218,9 @@ describe('enqueueing an existing operation', () => {
       const queued = await place(billing, 'order-2')(transaction)
       expect(await enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-2' })).toEqual(queued)
     })
-    expect(await viewsOf(billing)).toHaveLength(2)
+    expect(await listAllEntries(billing)).toHaveLength(2)
     expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test(
@@ -243,7 +243,7 @@ describe('enqueueing an existing operation', () => {
         await db.query("INSERT INTO orders VALUES ('order-0')")
       })
       expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
       expect(await orders()).toEqual([{ id: 'order-0' }])
     },
   )
@@ -256,13 +256,13 @@ describe('enqueueing an existing operation', () => {
       await inTransaction((db) => enqueueIn(billing, db, 'charge', coffee, { operationId }))
     expect(events).toMatchObject([{ type: 'suspicious-id', part: 'None' }])
     await billing.resume()
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('reopens a canceled entry only if the transaction commits', async () => {
     const billing = client()
     await billing.charge(coffee, { operationId: 'order-1', background: true, sendBeforeMs: 3_600_000 })
-    await vi.waitFor(() => expect(receiver.ledger.effects).toHaveLength(1))
+    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
     await inTransaction((transaction) => enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-2' }))
     await billing.cancel({ kind: 'charge', operationId: 'order-2' })
     const again = (transaction: PostgresClient) =>
@@ -280,14 +280,14 @@ describe('enqueueing an existing operation', () => {
     const second = enqueueIn(billing, two, 'charge', coffee, { operationId: 'order-1' })
     const third = client().charge(coffee, { operationId: 'order-1' })
     await new Promise((resolve) => setTimeout(resolve, 100))
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
     await end(one, 'COMMIT')
     // The third caller may have completed the charge by now.
     expect(await second).toMatchObject({ status: expect.stringMatching(/queued|succeeded/) as string, key: first.key })
     await end(two, 'COMMIT')
     expect(await third).toMatchObject({ status: 'succeeded', key: first.key })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(await viewsOf(billing)).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(billing)).toHaveLength(1)
   })
 })
 
@@ -307,7 +307,7 @@ describe('an unusable transaction', () => {
     await inTransaction((transaction) =>
       expect(enqueueIn(other, transaction, 'charge', coffee, options)).rejects.toMatchObject({ field: 'billing' }),
     )
-    expect(await viewsOf(billing)).toEqual([])
+    expect(await listAllEntries(billing)).toEqual([])
   })
 
   test.each(
@@ -351,7 +351,7 @@ describe('an unusable transaction', () => {
       fault: 'unavailable',
     })
     await end(transaction, 'ROLLBACK')
-    expect(await viewsOf(billing)).toEqual([])
+    expect(await listAllEntries(billing)).toEqual([])
   })
 })
 
@@ -374,7 +374,7 @@ test('exposes SQLSTATE 40001 on a serialization failure, and a retry gets the ex
     enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-1' }),
   )
   expect(again).toMatchObject({ status: 'queued', key: first.key })
-  expect(await viewsOf(billing)).toHaveLength(1)
+  expect(await listAllEntries(billing)).toHaveLength(1)
 })
 
 test('reports a snapshot that predates the tables as unavailable, not as damaged', async () => {
@@ -421,7 +421,7 @@ test('works with a pool of one connection', { tags: 'full' }, async () => {
 test("takes over another machine's lease only when it has expired by the server's clock", async () => {
   const billing = client()
   await inTransaction(place(billing, 'order-1'))
-  const [view] = await viewsOf(billing)
+  const [view] = await listAllEntries(billing)
   const store = postgresJournal({ pool, schema })
   const entry = (await store.get(BASE_URL, view?.key ?? '')) ?? expect.fail('It is there.')
   const nowMs = Date.now()
@@ -437,8 +437,8 @@ test("takes over another machine's lease only when it has expired by the server'
     const worker = client()
     const stop = worker.start()
     await new Promise((resolve) => setTimeout(resolve, 700))
-    expect(receiver.ledger.requests).toEqual([])
-    await vi.waitFor(() => expect(receiver.ledger.effects).toHaveLength(1), { timeout: 10_000 })
+    expect(fakeApi.ledger.requests).toEqual([])
+    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1), { timeout: 10_000 })
     expect(real() - nowMs).toBeGreaterThanOrEqual(1400)
     stop()
   } finally {

@@ -34,7 +34,7 @@ const connectAll = (pool: pg.Pool) => Promise.all(Array.from({ length: 10 }, () 
 test('ten first transactions that hold all connections each enqueue a charge', { tags: 'full' }, async () => {
   const pool = openPool()
   const journal = postgresJournal({ pool, schema })
-  const { billing, receiver } = setUp({ journal })
+  const { billing, fakeApi } = setUp({ journal })
   const transactions = await connectAll(pool)
   await Promise.all(
     transactions.map(async (transaction, index) => {
@@ -47,7 +47,7 @@ test('ten first transactions that hold all connections each enqueue a charge', {
     transaction.release()
   }
   await billing.resume()
-  expect(receiver.ledger.effects).toHaveLength(9)
+  expect(fakeApi.ledger.effects).toHaveLength(9)
 })
 
 describe('after a freeze has killed all ten idle connections', () => {
@@ -66,11 +66,11 @@ describe('after a freeze has killed all ten idle connections', () => {
   ])('a charge and a transaction succeed on a pool of %s', { tags: 'full' }, async (_, wrap) => {
     const pool = openPool()
     const journal = postgresJournal({ pool: wrap(pool), schema })
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     await journal.countOpen()
     await freeze(pool)
     expect((await billing.charge(coffee, { operationId: 'order-1' })).status).toBe('succeeded')
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     await freeze(pool)
     const work = vi.fn<() => Promise<void>>(async () => {})
     await journal.transaction(work)

@@ -512,18 +512,18 @@ test('does not crash the process when the server closes a connection during chec
 describe('leasing entries', () => {
   test('a worker leases only a few entries while the billing API returns 503', { tags: 'full' }, async () => {
     const store = journal()
-    const receiver = createFakeApi({ faults: [status(503)] })
+    const fakeApi = createFakeApi({ faults: [status(503)] })
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
       scope: 'org_1/test',
       journal: store,
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
     })
     const nowMs = Date.now()
     // More entries than a client sends one at a time after starting.
     for (let number = 1; number <= 300; number += 1) await store.insert(order(number, { namedAtMs: nowMs }), [])
     const stop = billing.start()
-    await vi.waitFor(() => expect(receiver.ledger.requests.length).toBeGreaterThan(0), { timeout: 5000 })
+    await vi.waitFor(() => expect(fakeApi.ledger.requests.length).toBeGreaterThan(0), { timeout: 5000 })
     await new Promise((resolve) => setTimeout(resolve, 500))
     const held = `SELECT 1 FROM ${schema}.billonce_entries WHERE held_until_ms > extract(epoch FROM now()) * 1000`
     // No more than the worker starts at once.
@@ -534,19 +534,19 @@ describe('leasing entries', () => {
 
   test('a client that was not started does not lease older entries', { tags: 'full' }, async () => {
     const store = journal()
-    const receiver = createFakeApi({ faults: [delay(200)] })
+    const fakeApi = createFakeApi({ faults: [delay(200)] })
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
       scope: 'org_1/test',
       journal: store,
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
       concurrency: 1,
     })
     await store.insert(order(1, { namedAtMs: Date.now() - 60_000 }), [])
     // With concurrency 1, the second charge is read back from the journal when its turn comes.
     for (const operationId of ['own-1', 'own-2'])
       await billing.charge({ amount: 1, currency: 'eur' }, { operationId, background: true })
-    await vi.waitFor(() => expect(receiver.ledger.effects).toHaveLength(2), { timeout: 10_000 })
+    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(2), { timeout: 10_000 })
     expect(await rowsOf(`SELECT held_by FROM ${schema}.billonce_entries WHERE operation_id = 'order-1'`)).toEqual([
       { held_by: null },
     ])
@@ -666,7 +666,7 @@ test.runIf(isOurServer && canMountDisk())(
       const maker = poolOf({ connectionString: own.url })
       maker.on('error', () => {})
       await maker.query(`CREATE TABLESPACE small LOCATION '${disk}'`)
-      const receiver = createFakeApi()
+      const fakeApi = createFakeApi()
       const { scope } = order(1)
       const retry = { baseDelayMs: 5 }
       const store = journal({ pool, pollMs: 20 })
@@ -675,7 +675,7 @@ test.runIf(isOurServer && canMountDisk())(
         scope,
         credentials: {},
         journal: store,
-        fetch: receiver.fetch,
+        fetch: fakeApi.fetch,
         retry,
       })
       // Random data, which PostgreSQL cannot compress.
@@ -690,7 +690,7 @@ test.runIf(isOurServer && canMountDisk())(
       writeFileSync(ballast, new Uint8Array(await roomIn(disk)))
       let [sent, refused] = [0, 0]
       for (let number = 10; number < 80; number += 1) {
-        sent = receiver.ledger.requests.length
+        sent = fakeApi.ledger.requests.length
         const fault = await charge(number).then(
           () => undefined,
           (error: unknown) => error as JournalUnavailableError,
@@ -703,7 +703,7 @@ test.runIf(isOurServer && canMountDisk())(
           sentByThisCall: false,
           cause: { code: '53100' },
         })
-        expect(receiver.ledger.requests.length).toBe(sent)
+        expect(fakeApi.ledger.requests.length).toBe(sent)
         refused += 1
         if (refused === 5) break
       }
@@ -711,7 +711,7 @@ test.runIf(isOurServer && canMountDisk())(
       removeTree(ballast)
       for (let number = 0; number < 80; number += 1) await charge(number)
       await vi.waitFor(async () => expect(await store.countOpen()).toEqual([]), { timeout: 20_000 })
-      expect(receiver.ledger.effects).toHaveLength(80)
+      expect(fakeApi.ledger.effects).toHaveLength(80)
       await billing.close()
       await store.close()
     } finally {
@@ -760,21 +760,21 @@ describe('two machines whose clocks differ by ten minutes', { tags: 'full' }, ()
     ['behind', -300_000],
     ['ahead', 300_000],
   ])("a lease from the machine that is %s expires by the server's clock", async (_, offMs) => {
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const options = { baseUrl: 'https://api.example.com', scope: 'org_1/test' }
     const first = clocks.run(offMs, () =>
       createBillingClient({
         ...options,
         journal: journal(),
         async fetch(...request) {
-          await receiver.fetch(...request)
+          await fakeApi.fetch(...request)
           return await new Promise(() => {})
         },
       }),
     )
     const paying = clocks.run(offMs, () => first.charge({ amount: 1250, currency: 'eur' }, { operationId: 'order-1' }))
     paying.catch(() => {})
-    await vi.waitFor(() => expect(receiver.ledger.effects).toHaveLength(1))
+    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
     const [held] = await rowsOf(
       `SELECT (held_until_ms - extract(epoch FROM clock_timestamp()) * 1000)::float8 AS ms FROM ${schema}.billonce_entries`,
     )
@@ -783,19 +783,19 @@ describe('two machines whose clocks differ by ten minutes', { tags: 'full' }, ()
     expect(held?.['ms']).toBeLessThan(121_000)
 
     const store = journal({ pollMs: 20 })
-    const second = createBillingClient({ ...options, journal: store, fetch: receiver.fetch })
+    const second = createBillingClient({ ...options, journal: store, fetch: fakeApi.fetch })
     const stop = clocks.run(-offMs, () => second.start())
     await new Promise((resolve) => setTimeout(resolve, 1500))
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
 
     // Expire the lease.
     const [entry = expect.fail()] = (await store.list({}, 1)).entries
     const untilMs = Number((await rowsOf(`SELECT (${NOW_MS})::float8 AS ms`))[0]?.['ms']) - 1
     const claim = { owner: entry.claim?.owner ?? '', untilMs }
     expect(await store.replace({ ...entry, version: entry.version + 1, claim })).toBe(true)
-    await vi.waitFor(() => expect(receiver.ledger.requests).toHaveLength(2), { timeout: 20_000 })
+    await vi.waitFor(() => expect(fakeApi.ledger.requests).toHaveLength(2), { timeout: 20_000 })
     await vi.waitFor(async () => expect((await store.list({}, 1)).entries[0]?.state).toBe('succeeded'))
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     stop()
     await Promise.all([first.close({ withinMs: 0 }), second.close()])
   })

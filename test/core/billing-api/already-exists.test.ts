@@ -4,7 +4,7 @@ import { recordEvidence } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { BASE_URL, coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -18,16 +18,19 @@ const existsAfterLost = (code: number): readonly Fault[] => [
 ]
 
 test.each([400, 409, 422])('treats a %i "already exists" as success for usage', async (code) => {
-  const { billing, another, receiver } = setUp({ receiver: { faults: existsAfterLost(code) } })
+  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: existsAfterLost(code) } })
   const outcome = await settled(billing.recordUsage(usage, order))
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, receipt: { id: outcome.key } })
-  expect(await settled(another().recordUsage(usage, order))).toMatchObject({ status: 'succeeded', source: 'journal' })
+  expect(await settled(anotherClient().recordUsage(usage, order))).toMatchObject({
+    status: 'succeeded',
+    source: 'journal',
+  })
   // A webhook that later brings the server's own ID is not a contradiction.
   const receipt = { id: 'us_000001', quantity: 3 }
   const heard = recordEvidence(billing, { kind: 'usage', ...order }, { source: 'webhook', found: 'applied', receipt })
   expect(await settled(heard)).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([
@@ -45,11 +48,11 @@ test.each([
   async (_, code, answer, expected) => {
     const asked: string[] = []
     const world = setUp({
-      receiver: { faults: existsAfterLost(409) },
+      fakeApi: { faults: existsAfterLost(409) },
       client: {
         dialect: standard({ lookUp: { path: ({ key }) => `v1/operations/${key}` } }),
         fetch: async (input, init) => {
-          if (init?.method !== 'GET') return await world.receiver.fetch(input, init)
+          if (init?.method !== 'GET') return await world.fakeApi.fetch(input, init)
           asked.push(input as string)
           return Response.json(answer, { status: code })
         },
@@ -59,10 +62,10 @@ test.each([
     expect(outcome).toMatchObject(expected)
     expect(asked[0]).toBe(`${BASE_URL}v1/operations/${outcome.key}`)
     // Whatever the look-up returned, the charge is not sent again.
-    const stop = world.another().start()
-    await pass(2 * HOUR_MS)
+    const stop = world.anotherClient().start()
+    await advanceTime(2 * HOUR_MS)
     stop()
-    expect(world.receiver.ledger.requests).toHaveLength(2)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(2)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   },
 )

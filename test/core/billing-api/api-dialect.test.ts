@@ -8,7 +8,7 @@ import { afterEach, describe, expect, test, vi } from 'vitest'
 import { cloneAndKeep } from '../../support/clone.ts'
 import { OwnServer, toResponse } from '../../support/own-server.ts'
 import type { Canned } from '../../support/own-server.ts'
-import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 afterEach(() => void vi.unstubAllGlobals())
@@ -60,7 +60,7 @@ describe('requests', () => {
   ])('stores nothing if %s is wrong', async (field, write, params, options) => {
     const { billing, server, charge } = setUpApi(write, options)
     await expect(charge(params)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field })
-    expect([await viewsOf(billing), server.requests]).toEqual([[], []])
+    expect([await listAllEntries(billing), server.requests]).toEqual([[], []])
   })
 
   test.each<[string, object]>([
@@ -87,7 +87,7 @@ describe('requests', () => {
     server.losses = 1
     expect(await charge()).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(body).toHaveBeenCalledTimes(1)
-    expect(await viewsOf(billing)).toMatchObject([{ amount: 450 }])
+    expect(await listAllEntries(billing)).toMatchObject([{ amount: 450 }])
   })
 
   test("keeps a definition's encoding, and quotes the key if asked to", async () => {
@@ -273,7 +273,7 @@ describe('rejections', () => {
       for (const [index, amount] of [1, 1, 1, 1, 1, 1, 2].entries()) {
         await settled(billing.charge({ ...coffee, amount }, { ...options, operationId: `late-${index}` }))
       }
-      await pass(120_000)
+      await advanceTime(120_000)
       await settled(billing.close())
       return billedAtMs - beganAtMs
     }
@@ -284,7 +284,7 @@ describe('rejections', () => {
     const { server, charge } = setUpApi({ read: readSuccess }, { keyRetentionMs: 30 * 86_400_000 })
     Object.assign(server, { refusal: [200, {}], losses: 1 })
     await charge()
-    await pass(86_400_000)
+    await advanceTime(86_400_000)
     expect(await charge()).toMatchObject({ reason: 'keeps-failing' })
   })
 })

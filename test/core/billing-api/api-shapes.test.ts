@@ -5,7 +5,7 @@ import { findAlerts } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
 import { OwnServer } from '../../support/own-server.ts'
 import type { Canned } from '../../support/own-server.ts'
-import { BASE_URL, coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -156,11 +156,11 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
     'with the key in %o',
     (place) => {
       test('bills once through lost responses and a restart', async () => {
-        const { server, billing, another } = setUpShape(place, false, 2)
+        const { server, billing, anotherClient } = setUpShape(place, false, 2)
         server.losses = 2
         const { status, key } = await call(billing)
         await settled(billing.close())
-        expect([status, (await settled(another().resume())).succeeded, server.effects]).toEqual(['unknown', 1, 1])
+        expect([status, (await settled(anotherClient().resume())).succeeded, server.effects]).toEqual(['unknown', 1, 1])
         const [method, path, fields] = request
         const body = 'field' in place ? { ...fields, requestId: key } : fields
         const headers = ['accept', 'authorization', 'content-type', ...('header' in place ? ['x-request-id'] : [])]
@@ -172,7 +172,7 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
         const { server, billing } = setUpShape(place)
         Object.assign(server, { refusal, losses: 1 })
         await call(billing)
-        await pass(300_000)
+        await advanceTime(300_000)
         expect(await call(billing)).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
         await expect(call(billing, 2)).rejects.toThrow(refusal[0] === 409 ? /recordEvidence\.$/ : /checksKeyFirst/)
       })
@@ -182,7 +182,7 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
         Object.assign(server, { refusal, losses: 1 })
         const quietAtMs = Date.now() + 120_000
         expect((await call(billing)).status).toBe('unknown')
-        await pass(quietAtMs - Date.now())
+        await advanceTime(quietAtMs - Date.now())
         const { status } = await call(billing)
         server.refusal = undefined
         const next = await call(billing, 2).catch(() => undefined)
@@ -205,11 +205,11 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
 
   test('without a key, is never repeated after a lost response', async () => {
     expect((await call(setUpShape('none').billing)).status).toBe('succeeded')
-    const { server, billing, another } = setUpShape('none')
+    const { server, billing, anotherClient } = setUpShape('none')
     server.losses = 1
     expect(await call(billing)).toMatchObject({ status: 'unknown', reason: 'takes-no-key' })
-    await settled(another().resume())
-    await call(another())
+    await settled(anotherClient().resume())
+    await call(anotherClient())
     expect([server.effects, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
   })
 })

@@ -3,7 +3,7 @@ import { apiDialect } from 'billonce'
 import type { ApiDialectOptions, ApiWrite, BillingClientOptions } from 'billonce'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { HOUR_MS } from '../../../src/core/model/time.ts'
-import { coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -82,7 +82,7 @@ describe('what it returns', () => {
       }
       const { billing, charge } = setUpApi([[500, 'no'], OK], { correctStatus })
       expect((await charge()).status).toBe('succeeded')
-      expect(await viewsOf(billing)).toMatchObject([{ attempts: [{ status: 500 }, { status: 200 }] }])
+      expect(await listAllEntries(billing)).toMatchObject([{ attempts: [{ status: 500 }, { status: 200 }] }])
     },
   )
 
@@ -99,7 +99,7 @@ describe('what it returns', () => {
         const headers = { 'content-type': 'application/json', 'retry-after': '3' }
         const world = setUpApi([[sent, '{"error":"no"}', headers], OK], options, { credentials })
         const outcome = await world.charge()
-        await pass(10_000)
+        await advanceTime(10_000)
         await settled(world.billing.resume())
         return {
           outcome: [outcome.status, 'reason' in outcome && outcome.reason, 'rejection' in outcome && outcome.rejection],
@@ -175,7 +175,7 @@ describe('what it proves', () => {
     const { billing, fetch, charge } = setUpApi([[200, 'Database error']], { correctStatus: () => 500, key: 'none' })
     expect(await charge()).toMatchObject({ status: 'unknown', reason: 'takes-no-key' })
     const stop = billing.start()
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     stop()
     expect(fetch).toHaveBeenCalledOnce()
   })
@@ -191,7 +191,7 @@ describe('histories', () => {
       const responses = [refusal]
       const { billing, fetch } = setUpApi(responses, { correctStatus, writes: { credits: { read: readSuccess } } })
       for (const operationId of ['a', 'b', 'c']) await settled(billing.consumeCredits({ amount: 1 }, { operationId }))
-      await pass(20 * HOUR_MS)
+      await advanceTime(20 * HOUR_MS)
       responses[0] = OK
       fetch.mockClear()
       await settled(billing.resume())
@@ -214,11 +214,11 @@ describe('histories', () => {
     const stop = billing.start()
     for (let count = 0; count < 100; count += 1) {
       await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: `e-${count}`, background: true }))
-      await pass(500)
+      await advanceTime(500)
     }
-    await pass(300_000)
+    await advanceTime(300_000)
     stop()
     expect([billed.length, new Set(billed).size]).toEqual([100, 100])
-    expect((await viewsOf(billing)).filter(({ state }) => state === 'succeeded')).toHaveLength(100)
+    expect((await listAllEntries(billing)).filter(({ state }) => state === 'succeeded')).toHaveLength(100)
   })
 })

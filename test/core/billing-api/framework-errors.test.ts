@@ -13,11 +13,11 @@ type Body = Record<string, unknown>
 const order = { operationId: 'order-1' }
 
 function charge(code: number, body: Body): Promise<Outcome> {
-  return settled(setUp({ receiver: { faults: [status(code, { body })] } }).billing.charge(coffee, order))
+  return settled(setUp({ fakeApi: { faults: [status(code, { body })] } }).billing.charge(coffee, order))
 }
 
 function recordUsage(code: number, body: Body): Promise<Outcome> {
-  const { billing } = setUp({ receiver: { faults: [status(code, { body })] } })
+  const { billing } = setUp({ fakeApi: { faults: [status(code, { body })] } })
   return settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, order))
 }
 
@@ -39,7 +39,7 @@ const BODIES: [string, Body, string | undefined][] = [
 
 describe.each(BODIES)('%s', (_, body, message) => {
   test.each([400, 402, 422])('reports a %i as rejected without retrying', async (code) => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(code, { body })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { body })] } })
     const outcome = await settled(billing.charge(coffee, order))
     const kind = code === 402 ? 'declined' : 'invalid'
     expect(outcome).toMatchObject({
@@ -48,7 +48,7 @@ describe.each(BODIES)('%s', (_, body, message) => {
     })
     expect(outcome.status === 'rejected' && outcome.rejection.message).toBe(message)
     await settled(billing.resume())
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 })
 
@@ -56,14 +56,14 @@ test.each([400, 402, 422])(
   'keeps the outcome unknown for a %i after a lost response, even if it is marked as a replay',
   async (code) => {
     const rejection = status(code, { attempt: 2, body: { message: 'No' }, headers: { 'idempotent-replayed': 'true' } })
-    const { billing, receiver } = setUp({
-      receiver: { faults: [loseResponse({ attempt: 1 }), rejection] },
+    const { billing, fakeApi } = setUp({
+      fakeApi: { faults: [loseResponse({ attempt: 1 }), rejection] },
       client: { dialect: standard({ recordedRefusals: { charge: [400, 402, 422] } }) },
     })
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({ status: 'unknown', reason: 'refused-unproven', attempts: 2 })
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 )
 

@@ -21,11 +21,11 @@ test.each([
   [{ status: 'authorized' }, 'The receipt has the status "authorized".'],
   [{ status: `pending_\n${'x'.repeat(99)}` }, `The receipt has the status "pending_ ${'x'.repeat(31)}".`],
 ])('explains in the hint why a receipt with %j is not a success', async (fields, hint) => {
-  const { billing, another, journal } = setUp({ receiver: { faults: [wrongReceipt({ fields })] } })
+  const { billing, anotherClient, journal } = setUp({ fakeApi: { faults: [wrongReceipt({ fields })] } })
   const outcome: Outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ hint })
   expect(() => unwrap(outcome)).toThrow(hint)
-  expect(await another().find({ key: outcome.key })).toMatchObject({ hint })
+  expect(await anotherClient().find({ key: outcome.key })).toMatchObject({ hint })
   const { entries } = await journal.list({}, 1)
   expect(entries.map(explainReason)).toEqual([expect.stringContaining(hint)])
 })
@@ -46,7 +46,7 @@ test.each<[string, () => Response]>([
 })
 
 test('names the mismatching field when recordEvidence() rejects a receipt', async () => {
-  const { billing } = setUp({ receiver: { faults: [loseResponse()] } })
+  const { billing } = setUp({ fakeApi: { faults: [loseResponse()] } })
   const { key } = await settled(billing.charge(coffee, order))
   const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1', currency: 'usd' } } as const
   await expect(settled(recordEvidence(billing, { key }, evidence))).rejects.toThrow(/ in currency\.$/)

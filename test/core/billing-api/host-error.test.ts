@@ -7,7 +7,7 @@ import { lago, metronome, openMeter, orb, polar } from 'billonce/usage'
 import { describe, expect, test, vi } from 'vitest'
 import { DAY_MS } from '../../../src/core/model/time.ts'
 import { DISABLED_DEPLOYMENT } from '../../support/host-error.ts'
-import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 import { FakeProvider } from '../../usage/fake-provider.ts'
 
 virtualTime()
@@ -110,7 +110,7 @@ test('keeps a write without a key for days', async () => {
   host.respond = disabled
   await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, order))
   for (let day = 1; day <= 3; day += 1) {
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     await settled(billing.resume())
   }
   host.respond = undefined
@@ -124,7 +124,7 @@ test("does not hand it to a look-up's read", async () => {
   const { host, billing, charge } = setUpHost({ dialect: { ...custom, lookUp } })
   Object.assign(host, { respond: disabled, losesResponse: true })
   await charge()
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect((await settled(billing.resume())).lookUps).toMatchObject({ unsettled: 1 })
   expect(read).not.toHaveBeenCalled()
 })

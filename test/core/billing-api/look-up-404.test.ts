@@ -6,7 +6,7 @@ import { backend, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()
@@ -22,13 +22,13 @@ async function chargedAfter(
   { operationId = 'order-1', ...client }: Partial<BillingClientOptions> & { operationId?: string } = {},
 ): Promise<World> {
   const world = setUp({
-    receiver: { faults: [loseResponse({ attempt: 1 })], routes: { charges: { kind: 'charge', idPrefix: 'ch_' } } },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })], routes: { charges: { kind: 'charge', idPrefix: 'ch_' } } },
     client: {
       operationIds: 'local',
       retry: { maxAttempts: 1 },
       dialect: standard({ lookUp: { path: ({ key }) => `v1/operation/${key}` } }),
       fetch: async (input, init) => {
-        if (init?.method !== 'GET') return await world.receiver.fetch(input, init)
+        if (init?.method !== 'GET') return await world.fakeApi.fetch(input, init)
         const { pathname } = new URL(input as string)
         return answer(pathname, pathname.split('/').at(-1) ?? '')
       },
@@ -38,7 +38,7 @@ async function chargedAfter(
   await settled(world.billing.charge(coffee, { operationId }))
   // Long enough for the server to forget the key.
   for (let day = 0; day < 5; day += 1) {
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     await settled(world.billing.resume())
   }
   await settled(world.billing.charge(coffee, { operationId, revision: 2 }).catch(() => {}))
@@ -71,16 +71,16 @@ const FRAMEWORKS: [string, Answer][] = [
 ]
 
 test.each(FRAMEWORKS)('keeps a charge unknown if the look-up gets the default 404 of %s', async (_, answer) => {
-  const { billing, receiver } = await chargedAfter(answer)
+  const { billing, fakeApi } = await chargedAfter(answer)
   expect(await billing.find({ kind: 'charge', operationId: 'order-1' })).toMatchObject({ status: 'unknown' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('does not mistake the error code "404" for an operation ID of "404"', async () => {
-  const { receiver } = await chargedAfter(() => json({ error: { code: '404', message: 'No page' } }), {
+  const { fakeApi } = await chargedAfter(() => json({ error: { code: '404', message: 'No page' } }), {
     operationId: '404',
   })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each<[string, Answer]>([
@@ -88,9 +88,9 @@ test.each<[string, Answer]>([
   // The session has expired, or the order belongs to another customer.
   ['the backend itself', () => json({ error: { code: 'unknown-order', message: 'This order does not exist.' } })],
 ])('does not report an order as unpaid if the backend returns a 404 like %s', async (_, answer) => {
-  const { billing, receiver } = await chargedAfter(answer, { dialect: backend() })
+  const { billing, fakeApi } = await chargedAfter(answer, { dialect: backend() })
   expect(await billing.find({ kind: 'charge', operationId: 'order-1' })).toMatchObject({ status: 'unknown' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each<[string, Answer]>([
@@ -109,6 +109,6 @@ test.each<[string, Answer]>([
 
 test('ignores a failed payment for another amount in a look-up', async () => {
   const other = { id: 'ch_7', status: 'failed', amount: 1 }
-  const { receiver } = await chargedAfter(() => Response.json(other))
-  expect(receiver.ledger.effects).toHaveLength(1)
+  const { fakeApi } = await chargedAfter(() => Response.json(other))
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })

@@ -14,10 +14,10 @@ const all = { Authorization: 'yes', 'Content-Type': 'yes', 'Idempotency-Key': 'y
 const readable = { Date: 'yes', 'Retry-After': 'yes', 'Idempotent-Replayed': 'yes' }
 
 async function probing(cors: Exclude<ServerOptions['cors'], undefined>, options: Partial<ProbeOptions> = {}) {
-  const receiver = createFakeApi()
-  await using server = await startServer(receiver, { cors })
+  const fakeApi = createFakeApi()
+  await using server = await startServer(fakeApi, { cors })
   const report = await probeServer({ baseUrl: server.url, origin, ...options })
-  expect(receiver.ledger.effects).toEqual([])
+  expect(fakeApi.ledger.effects).toEqual([])
   return report
 }
 

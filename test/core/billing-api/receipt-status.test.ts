@@ -7,7 +7,7 @@ import type { BillingEvent } from 'billonce'
 import { reconcile, recordEvidence } from 'billonce/admin'
 import { loseResponse, wrongReceipt } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()
@@ -22,18 +22,18 @@ const unknownWords = (events: readonly BillingEvent[]): string[] =>
 
 async function repliedWith(status: string, options?: Parameters<typeof standard>[0]): Promise<World> {
   const faults = [wrongReceipt({ fields: { status } })]
-  const world = setUp({ receiver: { faults }, client: { dialect: standard(options) } })
+  const world = setUp({ fakeApi: { faults }, client: { dialect: standard(options) } })
   await settled(world.billing.charge(coffee, order))
   return world
 }
 
 describe('the status in a 200 response', () => {
   test.each(NO)('%s leaves the charge unknown and blocks the next revision', async (status) => {
-    const { billing, receiver } = await repliedWith(status)
+    const { billing, fakeApi } = await repliedWith(status)
     expect(await billing.find(ref)).toMatchObject({ status: 'unknown', reason: 'receipt-differs' })
     const next = billing.charge(coffee, { ...order, revision: 2 })
     await expect(settled(next)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each(NOT_YET)('%s is reported as still processing', async (status) => {
@@ -76,9 +76,9 @@ describe('an unrecognized receipt status', () => {
 describe('a receipt passed to recordEvidence()', () => {
   const lost = async (options?: Parameters<typeof standard>[0]): Promise<World> => {
     const client = { retry: { maxAttempts: 1 }, dialect: standard(options) }
-    const world = setUp({ receiver: { faults: [loseResponse()] }, client })
+    const world = setUp({ fakeApi: { faults: [loseResponse()] }, client })
     await settled(world.billing.charge(coffee, order))
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     return world
   }
 

@@ -8,7 +8,7 @@ import type { NotSucceededError, Outcome } from 'billonce'
 import { retryRejected } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -30,16 +30,16 @@ const replies = {
 test.each(Object.entries(replies))(
   'returns the client_secret of a %s outcome to the caller, and never stores or emits it',
   async (expected, [code, body]) => {
-    const { billing, another, journal, events } = setUp({ receiver: { faults: [status(code, { body })] } })
+    const { billing, anotherClient, journal, events } = setUp({ fakeApi: { faults: [status(code, { body })] } })
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome.status).toBe(expected)
     expect(JSON.stringify(outcome)).toContain(SECRET)
     const kept = {
       events,
       journal: await journal.list({}, 10),
-      views: await viewsOf(billing),
-      later: await another().find({ kind: 'charge', ...order }),
-      again: await settled(another().charge(coffee, order)),
+      views: await listAllEntries(billing),
+      later: await anotherClient().find({ kind: 'charge', ...order }),
+      again: await settled(anotherClient().charge(coffee, order)),
     }
     for (const [where, what] of Object.entries(kept)) expect(JSON.stringify(what), where).not.toContain(SECRET)
     // The 3-D Secure URL is stored, so that a returning customer can continue.
@@ -49,7 +49,7 @@ test.each(Object.entries(replies))(
 
 test('attaches the outcome to the error of unwrap(), but prints neither secrets nor the operationId', async () => {
   const [code, body] = replies.accepted
-  const { billing } = setUp({ receiver: { faults: [status(code, { body })] } })
+  const { billing } = setUp({ fakeApi: { faults: [status(code, { body })] } })
   const outcome = await settled(billing.charge(coffee, order))
   const error = errorOf(outcome)
   for (const text of [inspect(error, { depth: 9 }), JSON.stringify(error), String(error), error.stack]) {

@@ -6,7 +6,7 @@ import type { Dialect, JournalStore } from 'billonce/extend'
 import { createTenants } from 'billonce/tenants'
 import { expect, test, vi } from 'vitest'
 import { OwnServer } from '../../support/own-server.ts'
-import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -22,7 +22,7 @@ function setUpVersions(journal: JournalStore = memoryJournal()) {
   const fetch = vi.fn(server.fetch)
   const world = setUp({ journal, client: { dialect: newer, fetch } })
   const queue = (options: Partial<BillingClientOptions> = {}) =>
-    settled(world.another({ credentials: () => Promise.reject(new Error()), ...options }).charge(coffee, order))
+    settled(world.anotherClient({ credentials: () => Promise.reject(new Error()), ...options }).charge(coffee, order))
   return { ...world, server, fetch, queue }
 }
 
@@ -47,13 +47,13 @@ test.each<[string, BillingClientOptions['dialect']]>([
   ['alone', older],
   ['beside standard()', [older, standard()]],
 ])('start() and resume() leave the entry alone, with the dialect %s', async (_, dialect) => {
-  const { billing, another, server, fetch, queue } = setUpVersions()
+  const { billing, anotherClient, server, fetch, queue } = setUpVersions()
   await queue()
-  const old = another({ dialect })
+  const old = anotherClient({ dialect })
   const listener = vi.fn()
   old.subscribe(listener)
   const stop = old.start()
-  await pass(120_000)
+  await advanceTime(120_000)
   stop()
   expect(listener.mock.calls).toMatchObject([[{ type: 'left-alone', why: 'unknown-kind', count: 1 }]])
   expect(await settled(old.resume())).toMatchObject({ total: 1, waiting: 1 })
@@ -68,75 +68,75 @@ test('tenants leave the entry alone', async () => {
   const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
   const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch, dialect: older, credentials })
   tenants.start()
-  await pass(120_000)
+  await advanceTime(120_000)
   expect(await settled(tenants.resume())).toMatchObject({ total: 1, waiting: 1 })
   await settled(tenants.close())
   expect(fetch).not.toHaveBeenCalled()
 })
 
 test('a call does not send the entry, even if its first dialect has the kind', async () => {
-  const { another, fetch, queue } = setUpVersions()
+  const { anotherClient, fetch, queue } = setUpVersions()
   await queue()
-  const outcome = await settled(another({ dialect: [standard(), older] }).charge(coffee, order))
+  const outcome = await settled(anotherClient({ dialect: [standard(), older] }).charge(coffee, order))
   expect(outcome.status).toBe('deferred')
   expect(fetch).not.toHaveBeenCalled()
 })
 
 test('does not look the entry up', async () => {
-  const { billing, another, server, fetch } = setUpVersions()
+  const { billing, anotherClient, server, fetch } = setUpVersions()
   server.losses = Infinity
   await settled(billing.charge(coffee, order))
-  await pass(2 * 86_400_000)
+  await advanceTime(2 * 86_400_000)
   expect(await settled(billing.resume())).toMatchObject({ unknown: 1 })
   fetch.mockClear()
-  const old = another({ dialect: older })
+  const old = anotherClient({ dialect: older })
   await settled(old.resume())
   expect(fetch).not.toHaveBeenCalled()
 })
 
 test('retryAll skips the entry', async () => {
-  const { billing, another, fetch, queue } = setUpVersions()
+  const { billing, anotherClient, fetch, queue } = setUpVersions()
   await queue()
-  await pass(2 * 86_400_000)
+  await advanceTime(2 * 86_400_000)
   await settled(billing.resume())
   const decision = { reason: 'expired', by: 'ann', why: 'outage', notSentElsewhere: true } as const
-  const summary = await settled(retryAll(another({ dialect: older }), decision))
+  const summary = await settled(retryAll(anotherClient({ dialect: older }), decision))
   expect(summary).toMatchObject({ total: 0, skipped: [{ obstacle: 'not-configured' }] })
   expect(fetch).not.toHaveBeenCalled()
 })
 
 test('does not lease a kind that none of its dialects describes', async () => {
   const { journal, leases } = createLeasingJournal()
-  const { another, queue } = setUpVersions(journal)
+  const { anotherClient, queue } = setUpVersions(journal)
   await queue()
-  const stop = another({ dialect: older }).start()
-  await pass(60_000)
+  const stop = anotherClient({ dialect: older }).start()
+  await advanceTime(60_000)
   stop()
   expect(leases.size).toBe(0)
 })
 
 test('does not renew the lease of an entry that it cannot send', async () => {
-  const { billing, another, server, queue } = setUpVersions(createLeasingJournal().journal)
+  const { billing, anotherClient, server, queue } = setUpVersions(createLeasingJournal().journal)
   await queue()
-  const stopOld = another({ dialect: [older, standard()] }).start()
-  await pass(5000)
+  const stopOld = anotherClient({ dialect: [older, standard()] }).start()
+  await advanceTime(5000)
   const stop = billing.start()
-  await pass(120_000)
+  await advanceTime(120_000)
   stopOld()
   stop()
-  expect([await viewsOf(billing), server.effects]).toMatchObject([[{ state: 'succeeded' }], 1])
+  expect([await listAllEntries(billing), server.effects]).toMatchObject([[{ state: 'succeeded' }], 1])
 })
 
 test.each<[string, Dialect, BillingClientOptions['dialect']]>([
   ['standard()', standard(), [older, standard()]],
   ['a wrapper with its own encode', newer, { ...older, encode: (...args) => newer.encode(...args) }],
 ])('still sends that kind for %s', async (_, stored, dialect) => {
-  const { another, server, queue } = setUpVersions(createLeasingJournal().journal)
+  const { anotherClient, server, queue } = setUpVersions(createLeasingJournal().journal)
   await queue({ dialect: stored })
   server.success = [200, { id: 'ch_1' }]
-  const old = another({ dialect })
+  const old = anotherClient({ dialect })
   const stop = old.start()
-  await pass(5000)
+  await advanceTime(5000)
   stop()
-  expect([await viewsOf(old), server.effects]).toMatchObject([[{ state: 'succeeded' }], 1])
+  expect([await listAllEntries(old), server.effects]).toMatchObject([[{ state: 'succeeded' }], 1])
 })

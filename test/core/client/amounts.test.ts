@@ -15,12 +15,12 @@ test.each([
   [1500, 'KWD', '{"amount":1500,"currency":"KWD"}'],
   [1, 'clp', '{"amount":1,"currency":"clp"}'],
 ])('sends %i %s unchanged', async (amount, currency, body) => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   expect(await settled(billing.charge({ amount, currency }, order))).toMatchObject({
     status: 'succeeded',
     receipt: { amount, currency },
   })
-  expect(receiver.ledger.requests[0]?.body).toBe(body)
+  expect(fakeApi.ledger.requests[0]?.body).toBe(body)
 })
 
 test('rejects an unknown currency unless anyCurrency is set', async () => {
@@ -29,12 +29,12 @@ test('rejects an unknown currency unless anyCurrency is set', async () => {
     const asked = strict.billing.charge({ amount: 1, currency }, order)
     await expect(asked, currency).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'currency' })
   }
-  expect(strict.receiver.ledger.requests).toHaveLength(0)
+  expect(strict.fakeApi.ledger.requests).toHaveLength(0)
   const free = setUp({ client: { anyCurrency: true } })
   expect(await settled(free.billing.charge({ amount: 5, currency: 'xqq' }, order))).toMatchObject({
     status: 'succeeded',
   })
-  expect(free.receiver.ledger.requests[0]?.body).toBe('{"amount":5,"currency":"xqq"}')
+  expect(free.fakeApi.ledger.requests[0]?.body).toBe('{"amount":5,"currency":"xqq"}')
 })
 
 const unusable: [string, unknown][] = [
@@ -60,7 +60,7 @@ const unusable: [string, unknown][] = [
 
 describe('invalid amounts', () => {
   test.each(unusable)('rejects the amount %s before storing anything', async (_what, amount) => {
-    const { billing, receiver, journal } = setUp()
+    const { billing, fakeApi, journal } = setUp()
     const calls = [
       billing.charge({ amount, currency: 'eur' } as ChargeParams, order),
       billing.charge({ amount, currency: 'eur' } as ChargeParams, { ...order, background: true }),
@@ -72,26 +72,26 @@ describe('invalid amounts', () => {
       expect(error).toMatchObject({ field: 'amount', sentByThisCall: false })
     }
     expect((await journal.list({}, 10)).entries).toHaveLength(0)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test.each(unusable.filter(([what]) => what !== '0' && what !== "'100'"))(
     'rejects the quantity %s before storing anything',
     async (_what, quantity) => {
-      const { billing, receiver, journal } = setUp()
+      const { billing, fakeApi, journal } = setUp()
       const asked = billing.recordUsage({ meter: 'm', quantity } as UsageParams, order)
       await expect(asked).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'quantity' })
       expect((await journal.list({}, 10)).entries).toHaveLength(0)
-      expect(receiver.ledger.requests).toHaveLength(0)
+      expect(fakeApi.ledger.requests).toHaveLength(0)
     },
   )
 })
 
 test('sends the largest safe integer as an amount and as a quantity', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   await settled(billing.charge({ amount: 9_007_199_254_740_991, currency: 'eur' }, order))
   await settled(billing.recordUsage({ meter: 'm', quantity: 9_007_199_254_740_991 }, order))
-  expect(receiver.ledger.requests.map((request) => request.body)).toEqual([
+  expect(fakeApi.ledger.requests.map((request) => request.body)).toEqual([
     '{"amount":9007199254740991,"currency":"eur"}',
     '{"meter":"m","quantity":9007199254740991}',
   ])
@@ -100,9 +100,9 @@ test('sends the largest safe integer as an amount and as a quantity', async () =
 test.each(['9007199254740993', '123456789012345678901234567890', '0.25', '0.000000000000000001', '0', '10.50'])(
   'sends the string quantity %s with all its digits',
   async (quantity) => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     expect(await settled(billing.recordUsage({ meter: 'm', quantity }, order))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.requests[0]?.body).toBe(`{"meter":"m","quantity":"${quantity}"}`)
+    expect(fakeApi.ledger.requests[0]?.body).toBe(`{"meter":"m","quantity":"${quantity}"}`)
   },
 )
 
@@ -116,20 +116,20 @@ test.each(['', ' 1', '01', '1e3', '-1', '+1', '1.', '.5', '0x10', '1,5', '١'])(
 
 test('keeps a 19-digit number from the response, also when read from the journal', async () => {
   const reply = '{"id":"cr_1","amount":5,"balance":1234567890123456789,"other":9007199254740993,"e":1e400}'
-  const { billing, another } = setUp({
-    receiver: { faults: [status(200, { body: reply, contentType: 'application/json' })] },
+  const { billing, anotherClient } = setUp({
+    fakeApi: { faults: [status(200, { body: reply, contentType: 'application/json' })] },
   })
   const expected = {
     status: 'succeeded',
     receipt: { id: 'cr_1', balance: '1234567890123456789', reply: { other: '9007199254740993', e: '1e400' } },
   }
   expect(await settled(billing.consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
-  expect(await settled(another().consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
+  expect(await settled(anotherClient().consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
 })
 
 test('detects a receipt amount that differs only above 2^53', async () => {
   const reply = '{"id":"ch_1","amount":9007199254740993,"currency":"eur"}'
-  const { billing } = setUp({ receiver: { faults: [status(200, { body: reply, contentType: 'application/json' })] } })
+  const { billing } = setUp({ fakeApi: { faults: [status(200, { body: reply, contentType: 'application/json' })] } })
   expect(await settled(billing.charge({ amount: 9_007_199_254_740_991, currency: 'eur' }, order))).toMatchObject({
     status: 'unknown',
     reason: 'receipt-differs',
@@ -138,7 +138,7 @@ test('detects a receipt amount that differs only above 2^53', async () => {
 
 describe('a receipt that differs from the request', () => {
   const answered = (body: string) =>
-    setUp({ receiver: { faults: [status(200, { body, contentType: 'application/json' })] } }).billing
+    setUp({ fakeApi: { faults: [status(200, { body, contentType: 'application/json' })] } }).billing
   const differs = { status: 'unknown', delivery: 'ended', reason: 'receipt-differs', receipt: { id: 'r_1' } }
   const usage = { meter: 'exports', quantity: 3, customer: 'cus_1' }
 
@@ -174,17 +174,17 @@ describe('a receipt that differs from the request', () => {
   test('is a success if the dialect does not compare that field', async () => {
     const { billing } = setUp({
       client: { dialect: standard({ repeats: { usage: ['meter'] } }) },
-      receiver: { faults: [status(200, { body: { id: 'us_1', meter: 'exports', quantity: 1207 } })] },
+      fakeApi: { faults: [status(200, { body: { id: 'us_1', meter: 'exports', quantity: 1207 } })] },
     })
     expect(await settled(billing.recordUsage(usage, order))).toMatchObject({ status: 'succeeded' })
   })
 })
 
 test('rejects a misspelled parameter instead of dropping it', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const params = { amount: 5, currency: 'eur', paymentMehtod: 'pm_1' } as ChargeParams
   await expect(billing.charge(params, order)).rejects.toMatchObject({ field: 'paymentMehtod' })
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })
 
 describe('event times', () => {
@@ -192,25 +192,25 @@ describe('event times', () => {
   const usage = { meter: 'm', quantity: 1 }
 
   test('sends occurredAt only if it is given', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const at = new Date(Date.now())
     await settled(billing.recordUsage({ ...usage, occurredAt: at }, order))
     await settled(billing.recordUsage(usage, { operationId: 'order-2' }))
-    expect(receiver.ledger.requests.map((request) => JSON.parse(request.body) as object)).toEqual([
+    expect(fakeApi.ledger.requests.map((request) => JSON.parse(request.body) as object)).toEqual([
       { ...usage, occurredAt: at.toISOString() },
       usage,
     ])
   })
 
   test('treats a Date and a string for the same instant as one operation', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const at = Math.floor(Date.now() / 1000) * 1000
     await settled(billing.recordUsage({ ...usage, occurredAt: new Date(at) }, order))
     const text = new Date(at).toISOString().replace('.000Z', '+00:00')
     expect(await settled(billing.recordUsage({ ...usage, occurredAt: text }, order))).toMatchObject({
       source: 'journal',
     })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test.each(['2026-11-30', '2026-11-30T18:00:00', 'yesterday', '', new Date(Number.NaN)])(
@@ -222,17 +222,17 @@ describe('event times', () => {
   )
 
   test('reports unknown, not deferred, for a rate-limited event that is older than the journal', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(429, { attempt: 1 })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
     const outcome = await settled(billing.recordUsage(usage, { ...order, eventAtMs: Date.now() - HOUR_MS }))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'rate-limited' })
     expect(await settled(billing.recordUsage(usage, order))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each(['eventAtMs', 'occurredAt'] as const)(
     'does not send an event that is older than both the journal and the key retention (%s)',
     async (which) => {
-      const { billing, another, receiver } = setUp()
+      const { billing, anotherClient, fakeApi } = setUp()
       const atMs = Date.now() - 24 * HOUR_MS
       const outcome = await settled(
         which === 'eventAtMs'
@@ -245,26 +245,26 @@ describe('event times', () => {
         reason: 'may-predate-journal',
         attempts: 0,
       })
-      expect(await settled(another().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
-      expect(receiver.ledger.requests).toHaveLength(0)
+      expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
+      expect(fakeApi.ledger.requests).toHaveLength(0)
     },
   )
 
   test('does not send an expired event in the background either', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const late = { ...order, eventAtMs: Date.now() - 24 * HOUR_MS, background: true }
     expect(await settled(billing.recordUsage(usage, late))).toMatchObject({
       status: 'unknown',
       reason: 'may-predate-journal',
     })
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('sends a ten-day-old event with names: "own"', async () => {
-    const { billing, receiver } = setUp({ client: { operationIds: 'local' } })
+    const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
     const late = { ...order, eventAtMs: Date.now() - 240 * HOUR_MS }
     expect(await settled(billing.recordUsage(usage, late))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('rejects an invalid event time', async () => {

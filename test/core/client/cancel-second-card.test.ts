@@ -2,7 +2,7 @@
 import { backend, NotCancelableError } from 'billonce'
 import { expect, test } from 'vitest'
 import { outageOf } from '../../support/outage.ts'
-import { coffee, pass, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -56,21 +56,21 @@ test("canceling only the second card's payment leaves the order unknown", async 
 
 test("the order stays unknown if the second card's payment expires unsent", async () => {
   const { billing } = await payTwice(badGateway, 'signed out')
-  await pass(2 * 3_600_000)
+  await advanceTime(2 * 3_600_000)
   await settled(billing.resume())
   expect(await billing.find({ ...ref, revision: 2 })).toMatchObject({ status: 'canceled', by: 'send-before' })
   expect(await billing.find(ref)).toMatchObject({ status: 'unknown', revision: 1 })
 })
 
 test('cancel() keeps an earlier unsent card from being sent', async () => {
-  const { billing, another, receiver } = setUp({ client: { dialect: backend() } })
-  const signedOut = another({ credentials: () => ({ scope: 'guest', headers: {} }) })
+  const { billing, anotherClient, fakeApi } = setUp({ client: { dialect: backend() } })
+  const signedOut = anotherClient({ credentials: () => ({ scope: 'guest', headers: {} }) })
   await settled(signedOut.charge(coffee, order))
   await settled(signedOut.charge({ ...coffee, paymentMethod: 'pm_other' }, order))
 
   expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled', revision: 2 })
-  await pass(600_000)
+  await advanceTime(600_000)
   await settled(billing.resume())
 
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })

@@ -6,7 +6,7 @@ import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { delay, loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()
@@ -31,64 +31,64 @@ function openPage(options: Parameters<typeof setUp>[0] = {}): World & { clear: (
 }
 
 test('reuses the key if the journal is cleared between two calls', async () => {
-  const { billing, receiver, clear } = openPage()
+  const { billing, fakeApi, clear } = openPage()
   const paid = await settled(billing.charge(coffee, order))
   clear()
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', key: paid.key })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', source: 'journal' })
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('returns the receipt and charges once if the journal is cleared during the request', async () => {
-  const { billing, receiver, clear, events } = openPage({ receiver: { faults: [delay(5000, { attempt: 1 })] } })
+  const { billing, fakeApi, clear, events } = openPage({ fakeApi: { faults: [delay(5000, { attempt: 1 })] } })
   const paying = billing.charge(coffee, order)
-  await pass(1000)
+  await advanceTime(1000)
   clear()
   const paid = await settled(paying)
   expect(paid).toMatchObject({ status: 'succeeded', source: 'receiver', receipt: { amount: coffee.amount } })
   expect(events).toContainEqual(expect.objectContaining({ type: 'storage-fault', fault: 'damaged' }))
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', key: paid.key })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('charges once if the journal is cleared after a lost response', async () => {
   // The journal is cleared during the backoff before the second attempt.
   Math.random = () => 0.5
-  const { billing, receiver, clear } = openPage({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi, clear } = openPage({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const paying = billing.charge(coffee, order)
-  await pass(1)
+  await advanceTime(1)
   clear()
   await expect(settled(paying)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('background delivery sends new entries after the journal is cleared, without polling for the lost ones', async () => {
-  const { billing, receiver, clear, countCalls } = openPage({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi, clear, countCalls } = openPage({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const stop = billing.start()
   await billing.charge(coffee, { ...order, background: true })
-  await pass(1)
+  await advanceTime(1)
   clear()
   const before = countCalls()
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   expect(countCalls() - before).toBeLessThan(1000)
   await billing.charge(coffee, { operationId: 'order-2', background: true })
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   stop()
-  expect(await viewsOf(billing)).toMatchObject([{ operationId: 'order-2', state: 'succeeded' }])
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(await listAllEntries(billing)).toMatchObject([{ operationId: 'order-2', state: 'succeeded' }])
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 test('does not resend an order with an expired key after the journal is cleared', async () => {
-  const { billing, receiver, clear } = openPage()
+  const { billing, fakeApi, clear } = openPage()
   const eventAtMs = Date.now()
   await settled(billing.charge(coffee, { ...order, eventAtMs }))
-  await pass(48 * HOUR_MS)
+  await advanceTime(48 * HOUR_MS)
   clear()
   expect(await settled(billing.charge(coffee, { ...order, eventAtMs }))).toMatchObject({
     status: 'unknown',
     reason: 'may-predate-journal',
   })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })

@@ -4,7 +4,7 @@ import { fetchInBatches, standardBatches } from 'billonce/batch'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
 import { expect, test } from 'vitest'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
@@ -26,11 +26,11 @@ function setUpProcess(stepMs = 20) {
     ...world,
     async restartAfter(this: void, closing: Promise<void>) {
       await settled(closing.then(() => (hasExited = true)))
-      const stop = world.another({ journal: disk }).start()
-      await pass(120_000)
+      const stop = world.anotherClient({ journal: disk }).start()
+      await advanceTime(120_000)
       stop()
     },
-    sumBilled: () => world.receiver.ledger.effects.reduce((sum, { params }) => sum + Number(params['quantity']), 0),
+    sumBilled: () => world.fakeApi.ledger.effects.reduce((sum, { params }) => sum + Number(params['quantity']), 0),
   }
 }
 
@@ -38,7 +38,7 @@ test.each([0, 10, 30, 50, 200])('stores two counts that are %i ms apart, and rej
   const { billing, restartAfter, sumBilled } = setUpProcess()
   const exports = meter(billing, 'exports')
   const first = exports.add(1)
-  if (gapMs > 0) await pass(gapMs)
+  if (gapMs > 0) await advanceTime(gapMs)
   const second = exports.add(10)
 
   const closing = billing.close()
@@ -61,11 +61,11 @@ test('stores a flush, but leaves its request to the next start', async () => {
 })
 
 test("stores the counts of a tenant's meters", async () => {
-  const { journal, receiver, restartAfter, sumBilled } = setUpProcess()
+  const { journal, fakeApi, restartAfter, sumBilled } = setUpProcess()
   const tenants = createTenants({
     baseUrl: BASE_URL,
     journal,
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
     credentials: ({ scope }) => ({ scope, headers: {} }),
   })
   const counts = ['exports', 'imports'].map((name) => meter(tenants.client(SCOPE), name).add(3))
@@ -93,22 +93,22 @@ test.each([true, false])('rejects neither call of a double tap (background: %s)'
 })
 
 test('stores a cancellation, so that the next start does not charge', async () => {
-  const { another, receiver, restartAfter } = setUpProcess()
-  const billing = another({ credentials: () => Promise.reject(new Error('Signed out.')) })
+  const { anotherClient, fakeApi, restartAfter } = setUpProcess()
+  const billing = anotherClient({ credentials: () => Promise.reject(new Error('Signed out.')) })
   const { key } = await settled(billing.charge(coffee, { operationId: 'order-1' }))
 
   const canceled = billing.cancel({ key }).catch((error: unknown) => error)
   await restartAfter(billing.close())
 
-  expect(receiver.ledger.effects).toHaveLength(0)
+  expect(fakeApi.ledger.effects).toHaveLength(0)
   expect(await canceled).toMatchObject({ status: 'canceled' })
 })
 
 test('sends the writes that are waiting for their batch', async () => {
-  const { another, receiver, restartAfter, sumBilled } = setUpProcess()
-  const billing = another({ fetch: fetchInBatches(standardBatches(), { fetch: receiver.fetch, maxWaitMs: 1000 }) })
+  const { anotherClient, fakeApi, restartAfter, sumBilled } = setUpProcess()
+  const billing = anotherClient({ fetch: fetchInBatches(standardBatches(), { fetch: fakeApi.fetch, maxWaitMs: 1000 }) })
   const writes = ['a', 'b'].map((operationId) => billing.recordUsage(usage, { operationId }))
-  await pass(500)
+  await advanceTime(500)
   expect(sumBilled()).toBe(0)
 
   await restartAfter(billing.close())

@@ -24,12 +24,12 @@ test.for([
     [withEmpty, PARAMS[method]],
     [PARAMS[method], withEmpty],
   ]) {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const write = billing[method] as (params: object, options: typeof order) => Promise<unknown>
     for (const params of calls) expect(await settled(write(params, order))).toMatchObject({ status: 'succeeded' })
 
-    expect(receiver.ledger.effects).toHaveLength(1)
-    sent.push(receiver.ledger.requests.map(({ key, body }) => ({ key, body })))
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    sent.push(fakeApi.ledger.requests.map(({ key, body }) => ({ key, body })))
   }
 
   expect(sent[0]).toEqual(sent[1])
@@ -42,14 +42,14 @@ test("keeps empty values in a custom write's fingerprint, even if its body omits
 })
 
 test('a meter takes null as metadata, and a quantity with 20 decimals', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const hours = meter(billing, 'hours', { metadata: null as never })
   await settled(hours.add('0.50000000000000000000'))
   await settled(hours.add(1))
   await settled(hours.flush())
   await settled(billing.resume())
 
-  expect(receiver.ledger.effects.map(({ params }) => params)).toEqual([{ meter: 'hours', quantity: '1.5' }])
+  expect(fakeApi.ledger.effects.map(({ params }) => params)).toEqual([{ meter: 'hours', quantity: '1.5' }])
 })
 
 test.for([
@@ -57,18 +57,18 @@ test.for([
   ['0.500000000000000000', '0.500000000000000000'],
   ['0.50', '0.50'],
 ] as const)('sends the quantity %s as %s, and takes 0.5 as a repeat', async ([given, sent]) => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   for (const quantity of [given, '0.5'])
     expect((await settled(billing.recordUsage({ meter: 'hours', quantity }, order))).status).toBe('succeeded')
 
-  expect(receiver.ledger.effects).toMatchObject([{ params: { quantity: sent } }])
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: { quantity: sent } }])
 })
 
 test.for(['0.33333333333333333333', '0.50000000000000000001', '0.50000000000000000010'])(
   'does not round %s, and names the limit',
   async (quantity) => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     await expect(billing.recordUsage({ meter: 'hours', quantity }, order)).rejects.toThrow('18 after')
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
   },
 )

@@ -3,14 +3,14 @@ import type { BillingEvent } from 'billonce'
 import { cutBody, loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
-import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
 const order = { operationId: 'order-1' }
 
 test('emits each step of a charge with a lost response, in order', async () => {
-  const { billing, events } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, events } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const { key } = await settled(billing.charge(coffee, order))
   const steps = events.filter(
     ({ type }) => type === 'state' || type === 'retry-scheduled' || type.startsWith('attempt-'),
@@ -45,7 +45,7 @@ test('emits a state change only after it is stored', async () => {
     if (call.method === 'insert' || call.method === 'replace') expect(told.length).toBe(before)
     return result
   })
-  const billing = world.another({ journal })
+  const billing = world.anotherClient({ journal })
   billing.subscribe((event) => {
     if (event.type === 'state') told.push(event.to)
   })
@@ -54,7 +54,7 @@ test('emits a state change only after it is stored', async () => {
 })
 
 test('a throwing listener affects neither the call nor other listeners', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const heard: BillingEvent[] = []
   billing.subscribe(() => {
     throw new Error('observer')
@@ -62,11 +62,11 @@ test('a throwing listener affects neither the call nor other listeners', async (
   billing.subscribe((event) => heard.push(event))
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
   expect(heard.length).toBeGreaterThan(4)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('a listener may charge, close or unsubscribe from inside the callback', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const inner: Promise<unknown>[] = []
   let calls = 0
   const stop = billing.subscribe((event) => {
@@ -84,7 +84,7 @@ test('a listener may charge, close or unsubscribe from inside the callback', asy
   })
   await settled(billing.charge(coffee, { operationId: 'order-4' }))
   await settled(Promise.all(other))
-  expect(receiver.ledger.effects).toHaveLength(3)
+  expect(fakeApi.ledger.effects).toHaveLength(3)
 })
 
 test('unsubscribes each subscription separately, even for the same listener', async () => {
@@ -123,7 +123,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
   ]
   const world = setUp({
     client: { credentials: { authorization: 'Bearer secret-token' }, retry: { maxAttempts: 3 } },
-    receiver: {
+    fakeApi: {
       paymentMethods: { pm_secret: { status: 'requires_action', nextAction: { url: 'https://secret-token.test' } } },
       faults: [
         loseResponse({ request: 1 }),
@@ -140,7 +140,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
   const journal = interceptJournal(world.journal, (_call, run) =>
     isFailing ? Promise.reject(new Error('cause-secret')) : run(),
   )
-  const clients = [billing, world.another({ journal }), world.another({ scope: 'scope-secret' })]
+  const clients = [billing, world.anotherClient({ journal }), world.anotherClient({ scope: 'scope-secret' })]
   for (const client of clients.slice(1)) client.subscribe((event) => events.push(event))
   const params = {
     // A long number, because a short one could appear in a timestamp or key by chance.
@@ -166,22 +166,22 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
     }
   }
   isFailing = false
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   for (const stop of stops) stop()
   expect(new Set(events.map((event) => event.type)).size).toBeGreaterThanOrEqual(5)
   const told = JSON.stringify(events)
   for (const secret of secrets) expect(told).not.toContain(secret)
   expect(told).not.toContain('scope-secret')
   expect(told).not.toContain('987654321012')
-  expect(world.receiver.ledger.duplicates()).toEqual([])
-  expect(world.receiver.ledger.summary().keysWithOtherBytes).toBe(0)
+  expect(world.fakeApi.ledger.duplicates()).toEqual([])
+  expect(world.fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
 }, 30_000)
 
 test('errors and outcomes contain no credentials, and errors no body', async () => {
   const world = setUp({ client: { credentials: { authorization: 'Bearer secret-token' } } })
   const private1 = { ...coffee, description: 'description-secret' }
   await settled(world.billing.charge(private1, order))
-  const failing = world.another({
+  const failing = world.anotherClient({
     journal: interceptJournal(world.journal, () => Promise.reject(createJournalError())),
   })
   const errors: unknown[] = []
@@ -202,7 +202,7 @@ test('errors and outcomes contain no credentials, and errors no body', async () 
 })
 
 test('emits "held" only after the reason is stored in the journal', async () => {
-  const { billing } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const read: Promise<unknown>[] = []
   billing.subscribe((event) => {
     if (event.type === 'attempt-ended') vi.stubGlobal('navigator', { onLine: false })

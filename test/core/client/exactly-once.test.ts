@@ -30,7 +30,7 @@ import {
   startCrashableClient,
 } from '../delivery/fault-injection.ts'
 import type { Process } from '../delivery/fault-injection.ts'
-import { coffee, pass, quiet, settled, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -133,7 +133,7 @@ test(
 )
 
 async function holds(plan: Plan): Promise<void> {
-  const receiver = createFakeApi({ faults: plan.faults.flatMap(faultsOf), latencyMs: plan.workMs })
+  const fakeApi = createFakeApi({ faults: plan.faults.flatMap(faultsOf), latencyMs: plan.workMs })
   const inner = memoryJournal()
   let isCalm = false
   let calls = 0
@@ -146,7 +146,7 @@ async function holds(plan: Plan): Promise<void> {
     if (failure) throw createJournalError()
     return result
   })
-  const newProcess = (): Process => startCrashableClient({ receiver, journal })
+  const newProcess = (): Process => startCrashableClient({ fakeApi, journal })
   const processes = Array.from({ length: CLIENTS }, newProcess)
   /** Promises that must settle, each with the process that created it. */
   const given: { readonly process: Process; readonly promise: Promise<unknown> }[] = []
@@ -162,7 +162,7 @@ async function holds(plan: Plan): Promise<void> {
     const promise = process.billing.charge(paramsOf(plan, operation), { operationId: `order-${operation}`, ...more })
     watch(
       process,
-      promise.then((outcome) => isTrue(receiver, plan, operation, outcome), isKnownError),
+      promise.then((outcome) => isTrue(fakeApi, plan, operation, outcome), isKnownError),
     )
   }
   for (const { kind, client, operation, ms } of plan.steps) {
@@ -181,7 +181,7 @@ async function holds(plan: Plan): Promise<void> {
       const canceled = process.billing.cancel({ kind: 'charge', operationId: `order-${operation}` })
       watch(
         process,
-        canceled.then((outcome) => isTrue(receiver, plan, operation, outcome), isKnownError),
+        canceled.then((outcome) => isTrue(fakeApi, plan, operation, outcome), isKnownError),
       )
     }
     if (kind === 'kill') {
@@ -192,11 +192,11 @@ async function holds(plan: Plan): Promise<void> {
       watch(process, process.billing.close())
       processes[client] = newProcess()
     }
-    if (kind === 'pass') await pass(ms)
-    else await quiet()
+    if (kind === 'pass') await advanceTime(ms)
+    else await flushPending()
   }
   // Long enough for every deadline, lease and attempt of the surviving processes.
-  await pass(400_000)
+  await advanceTime(400_000)
   isCalm = true
   const living = given.filter(({ process }) => !process.isDead()).map(({ promise }) => promise)
   await settled(Promise.all(living))
@@ -206,29 +206,28 @@ async function holds(plan: Plan): Promise<void> {
     process.kill()
   }
 
-  receiver.faults.clear()
+  fakeApi.faults.clear()
   const last = newProcess()
-  await pass(MAX_LEASE_MS)
+  await advanceTime(MAX_LEASE_MS)
   for (let round = 0; round < 5; round += 1) {
     if ((await settled(last.billing.resume())).waiting === 0) break
-    await pass(MAX_LEASE_MS)
+    await advanceTime(MAX_LEASE_MS)
   }
-  for (let operation = 0; operation < OPERATIONS; operation += 1)
-    await endsWell(receiver, plan, last.billing, operation)
-  expect(receiver.ledger.duplicates()).toEqual([])
-  expect(receiver.ledger.summary().keysWithOtherBytes).toBe(0)
+  for (let operation = 0; operation < OPERATIONS; operation += 1) await endsWell(fakeApi, plan, last.billing, operation)
+  expect(fakeApi.ledger.duplicates()).toEqual([])
+  expect(fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
   const { entries } = await inner.list({}, 100)
   expect(new Set(entries.map((entry) => entry.operationId)).size).toBe(entries.length)
   await settled(last.billing.close())
 }
 
 /** Calls the operation once more from a fault-free client, and checks the final result. */
-async function endsWell(receiver: Receiver, plan: Plan, billing: BillingClient, operation: number): Promise<void> {
+async function endsWell(fakeApi: Receiver, plan: Plan, billing: BillingClient, operation: number): Promise<void> {
   const outcome = await settled(billing.charge(paramsOf(plan, operation), { operationId: `order-${operation}` }))
-  const requests = requestsOf(receiver, operation)
+  const requests = requestsOf(fakeApi, operation)
   expect(new Set(requests.map((request) => request.key)).size, 'one key').toBeLessThanOrEqual(1)
   expect(new Set(requests.map((request) => request.body)).size, 'one body').toBeLessThanOrEqual(1)
-  const effects = effectsOf(receiver, operation)
+  const effects = effectsOf(fakeApi, operation)
   const isDeclined = plan.isDeclined[operation] === true
   if (outcome.status === 'canceled' || outcome.status === 'rejected') expect(effects).toBe(0)
   else expect([outcome.status, effects]).toEqual(['succeeded', 1])
@@ -236,8 +235,8 @@ async function endsWell(receiver: Receiver, plan: Plan, billing: BillingClient, 
 }
 
 /** Checks an outcome against the server's ledger, at the moment it is returned. */
-function isTrue(receiver: Receiver, plan: Plan, operation: number, outcome: Outcome | Queued): void {
-  const effects = effectsOf(receiver, operation)
+function isTrue(fakeApi: Receiver, plan: Plan, operation: number, outcome: Outcome | Queued): void {
+  const effects = effectsOf(fakeApi, operation)
   switch (outcome.status) {
     case 'succeeded':
       expect(effects).toBe(1)
@@ -277,8 +276,8 @@ function paramsOf(plan: Plan, operation: number): typeof coffee {
   return { ...coffee, customer: `cus_${operation}`, paymentMethod } as unknown as typeof coffee
 }
 
-const requestsOf = (receiver: Receiver, operation: number): typeof receiver.ledger.requests =>
-  receiver.ledger.requests.filter((request) => request.body.includes(markOf(operation)))
+const requestsOf = (fakeApi: Receiver, operation: number): typeof fakeApi.ledger.requests =>
+  fakeApi.ledger.requests.filter((request) => request.body.includes(markOf(operation)))
 
-const effectsOf = (receiver: Receiver, operation: number): number =>
-  receiver.ledger.effects.filter((effect) => effect.params['customer'] === `cus_${operation}`).length
+const effectsOf = (fakeApi: Receiver, operation: number): number =>
+  fakeApi.ledger.effects.filter((effect) => effect.params['customer'] === `cus_${operation}`).length

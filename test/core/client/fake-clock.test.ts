@@ -4,7 +4,7 @@ import { meter } from 'billonce/meter'
 import { stripeUsage } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import { describe, expect, test, vi } from 'vitest'
-import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -14,14 +14,14 @@ const webhook = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1' } }
 describe.each([0, 1000, 60 * 86_400_000])('with a clock at %d ms', (nowMs) => {
   test('accepts occurredAt and eventAtMs', async () => {
     vi.setSystemTime(nowMs)
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     await settled(billing.charge(coffee, { operationId: 'order-1', eventAtMs: nowMs }))
     await settled(billing.charge(coffee, { operationId: 'order-2', eventAtMs: nowMs - 60_000 }))
     await settled(billing.recordUsage({ ...usage, occurredAt: new Date(nowMs) }, { operationId: 'job-1' }))
     await settled(meter(billing, 'pages', { dated: true }).add())
-    await pass(11_000)
+    await advanceTime(11_000)
     const dated = { params: { occurredAt: new Date(nowMs).toISOString() } }
-    expect(receiver.ledger.effects).toMatchObject([{ kind: 'charge' }, { kind: 'charge' }, dated, dated])
+    expect(fakeApi.ledger.effects).toMatchObject([{ kind: 'charge' }, { kind: 'charge' }, dated, dated])
   })
 
   test('accepts the epoch in evidence and in readTimeMs()', () => {
@@ -41,7 +41,7 @@ describe.each([0, 1000, 60 * 86_400_000])('with a clock at %d ms', (nowMs) => {
 
 test.each(['1999-12-31', '2026-11-30'])('rejects seconds and microseconds with a clock at %s', async (day) => {
   vi.setSystemTime(day)
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   for (const [atMs, cause] of [
     [Date.now() / 1000, 'as if in seconds'],
     [Date.now() * 1000, 'as if in microseconds'],
@@ -52,5 +52,5 @@ test.each(['1999-12-31', '2026-11-30'])('rejects seconds and microseconds with a
     expect(() => readEvidence(billing, { kind: 'charge' }, { ...webhook, atMs })).toThrow(cause)
     expect(() => readTimeMs(new Date(atMs), 'at')).toThrow(cause)
   }
-  expect(receiver.ledger.requests).toEqual([])
+  expect(fakeApi.ledger.requests).toEqual([])
 })

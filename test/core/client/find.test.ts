@@ -4,18 +4,18 @@ import type { EntryState } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
 const order = { operationId: 'order-1' }
 
 test('find returns the outcome by operation ID or key, and undefined if there is none', async () => {
-  const { billing, another } = setUp()
+  const { billing, anotherClient } = setUp()
   const outcome = await settled(billing.charge(coffee, order))
   const expected = { status: 'succeeded', key: outcome.key, source: 'journal', receipt: { id: 'ch_000001' } }
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject(expected)
-  expect(await another().find({ key: outcome.key })).toMatchObject(expected)
+  expect(await anotherClient().find({ key: outcome.key })).toMatchObject(expected)
   expect(await billing.find({ kind: 'charge', operationId: 'order-2' })).toBeUndefined()
   expect(await billing.find({ kind: 'usage', ...order })).toBeUndefined()
   expect(await billing.find({ kind: 'charge', ...order, revision: 2 })).toBeUndefined()
@@ -37,16 +37,16 @@ test('find throws and lists the meters if an operation ID is ambiguous', async (
 })
 
 test('find returns the matching outcome for each entry state', async () => {
-  const { billing, receiver } = setUp({ client: { retry: { maxAttempts: 1 } } })
+  const { billing, fakeApi } = setUp({ client: { retry: { maxAttempts: 1 } } })
   const name = (operationId: string): { kind: string; operationId: string } => ({ kind: 'charge', operationId })
   await settled(billing.charge(coffee, { operationId: 'succeeded' }))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'rejected' }))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'accepted' }))
-  receiver.faults.add(status(429, { times: 2 }))
+  fakeApi.faults.add(status(429, { times: 2 }))
   await settled(billing.charge(coffee, { operationId: 'deferred' }))
   await settled(billing.charge(coffee, { operationId: 'canceled' }))
   await settled(billing.cancel(name('canceled')))
-  receiver.faults.add(loseResponse({ times: 1 }))
+  fakeApi.faults.add(loseResponse({ times: 1 }))
   await settled(billing.charge(coffee, { operationId: 'unknown' }))
   for (const expected of ['succeeded', 'rejected', 'accepted', 'deferred', 'canceled', 'unknown']) {
     expect(await billing.find(name(expected))).toMatchObject({ status: expected, source: 'journal', revision: 1 })
@@ -56,26 +56,26 @@ test('find returns the matching outcome for each entry state', async () => {
 })
 
 test('entries lists all entries of the scope, oldest first, across pages', async () => {
-  const { billing, another } = setUp()
-  const other = another({ scope: 'other/test' })
+  const { billing, anotherClient } = setUp()
+  const other = anotherClient({ scope: 'other/test' })
   await settled(other.charge(coffee, { operationId: 'not-mine' }))
   for (let number = 1; number <= 230; number += 1) {
     await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: `job-${number}` }))
   }
-  const views = await viewsOf(billing)
+  const views = await listAllEntries(billing)
   expect(views.map((view) => view.operationId)).toEqual(Array.from({ length: 230 }, (_, index) => `job-${index + 1}`))
-  expect(await viewsOf(other)).toMatchObject([{ operationId: 'not-mine' }])
+  expect(await listAllEntries(other)).toMatchObject([{ operationId: 'not-mine' }])
 })
 
 test('entries combines filters for kind, operation ID and state', async () => {
-  const { billing, receiver } = setUp({ client: { retry: { maxAttempts: 1 } } })
+  const { billing, fakeApi } = setUp({ client: { retry: { maxAttempts: 1 } } })
   await settled(billing.charge(coffee, order))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'order-2' }))
   await settled(billing.consumeCredits({ amount: 1 }, order))
-  receiver.faults.add(status(503))
+  fakeApi.faults.add(status(503))
   await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1' }))
-  const idsOf = async (filter: Parameters<typeof viewsOf>[1]): Promise<string[]> =>
-    (await viewsOf(billing, filter)).map((view) => `${view.kind}:${view.operationId}`)
+  const idsOf = async (filter: Parameters<typeof listAllEntries>[1]): Promise<string[]> =>
+    (await listAllEntries(billing, filter)).map((view) => `${view.kind}:${view.operationId}`)
   expect(await idsOf({ kind: 'charge' })).toEqual(['charge:order-1', 'charge:order-2'])
   expect(await idsOf({ operationId: 'order-1' })).toEqual(['charge:order-1', 'credits:order-1'])
   expect(await idsOf({ states: ['rejected', 'sending'] })).toEqual(['charge:order-2', 'usage:job-1'])
@@ -87,10 +87,10 @@ test('entries combines filters for kind, operation ID and state', async () => {
 test('an entry view has the details for support, but no body or credentials', async () => {
   const { billing } = setUp({
     client: { credentials: { authorization: 'Bearer secret-token' } },
-    receiver: { faults: [status(503, { attempt: 1, headers: { 'X-Request-Id': 'req_1' } })] },
+    fakeApi: { faults: [status(503, { attempt: 1, headers: { 'X-Request-Id': 'req_1' } })] },
   })
   const outcome = await settled(billing.charge({ ...coffee, description: 'very private' }, order))
-  const [view] = await viewsOf(billing)
+  const [view] = await listAllEntries(billing)
   expect(view).toMatchObject({
     key: outcome.key,
     kind: 'charge',
@@ -123,12 +123,12 @@ test('mutating a returned outcome does not change the journal', async () => {
 })
 
 test('find works during another call and sends nothing', async () => {
-  const { billing, receiver } = setUp({ receiver: { latencyMs: 1000 } })
+  const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 1000 } })
   const asked = billing.charge(coffee, order)
-  await pass(100)
+  await advanceTime(100)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', reason: 'in-flight' })
   await settled(asked)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('find rejects an invalid reference', async () => {
@@ -149,14 +149,14 @@ test('find rejects an invalid reference', async () => {
 test('entries rejects a misspelled state or filter', async () => {
   const { billing } = setUp()
   await settled(billing.charge(coffee, order))
-  await expect(viewsOf(billing, { states: ['success' as EntryState] })).rejects.toBeInstanceOf(InvalidInputError)
-  await expect(viewsOf(billing, { state: 'succeeded' } as object)).rejects.toBeInstanceOf(InvalidInputError)
+  await expect(listAllEntries(billing, { states: ['success' as EntryState] })).rejects.toBeInstanceOf(InvalidInputError)
+  await expect(listAllEntries(billing, { state: 'succeeded' } as object)).rejects.toBeInstanceOf(InvalidInputError)
 })
 
 test('throws a typed error and emits an event if the journal cannot be read', async () => {
   const world = setUp()
   await settled(world.billing.charge(coffee, order))
-  const billing = world.another({
+  const billing = world.anotherClient({
     journal: interceptJournal(world.journal, () => Promise.reject(createJournalError())),
   })
   const events: unknown[] = []
@@ -164,7 +164,7 @@ test('throws a typed error and emits an event if the journal cannot be read', as
   for (const read of [
     () => billing.find({ kind: 'charge', ...order }),
     () => billing.find({ key: 'k' }),
-    () => viewsOf(billing),
+    () => listAllEntries(billing),
     () => billing.cancel({ key: 'k' }),
   ]) {
     await expect(read()).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: false })

@@ -15,7 +15,17 @@ import {
   MAX_LEASE_MS,
   slowJournal,
 } from '../delivery/fault-injection.ts'
-import { BASE_URL, coffee, pass, quiet, SCOPE, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import {
+  BASE_URL,
+  coffee,
+  advanceTime,
+  flushPending,
+  SCOPE,
+  settled,
+  setUp,
+  listAllEntries,
+  virtualTime,
+} from '../../support/world.ts'
 
 virtualTime()
 
@@ -29,7 +39,7 @@ async function unhandledIn(action: () => Promise<void>): Promise<unknown[]> {
   process.on('unhandledRejection', (reason) => unhandled.push(reason))
   try {
     await action()
-    await quiet()
+    await flushPending()
   } finally {
     process.removeAllListeners('unhandledRejection')
     for (const listener of before) process.on('unhandledRejection', listener)
@@ -39,38 +49,38 @@ async function unhandledIn(action: () => Promise<void>): Promise<unknown[]> {
 
 describe('close()', () => {
   test('waits for the attempt in flight, stores its result and starts no other', async () => {
-    const { billing, receiver, another } = setUp({ receiver: { faults: [delay(5000, { attempt: 1 })] } })
+    const { billing, fakeApi, anotherClient } = setUp({ fakeApi: { faults: [delay(5000, { attempt: 1 })] } })
     const asked = billing.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     let isClosed = false
     const closed = billing.close().then(() => (isClosed = true))
-    await pass(3000)
+    await advanceTime(3000)
     expect(isClosed).toBe(false)
     await settled(closed)
     expect(await settled(asked)).toMatchObject({ status: 'succeeded' })
-    expect(await another().find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(await anotherClient().find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('interrupts a backoff and leaves the entry for the next start', async () => {
-    const { billing, receiver, another } = setUp({
-      receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },
+    const { billing, fakeApi, anotherClient } = setUp({
+      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },
     })
     const asked = billing.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     const at = performance.now()
     await settled(billing.close())
     expect(await settled(asked)).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
     expect(performance.now()).toBe(at)
-    await pass(MAX_LEASE_MS)
-    expect(receiver.ledger.requests).toHaveLength(1)
-    expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })
+    await advanceTime(MAX_LEASE_MS)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
   })
 
   test('interrupts a backoff that is just about to begin', async () => {
     for (let ticks = 0; ticks <= 40; ticks += 1) {
       const { billing } = setUp({
-        receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },
+        fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },
       })
       const isToWait = new Promise<void>((resolve) => {
         billing.subscribe(({ type }) => void (type === 'retry-scheduled' && resolve()))
@@ -87,63 +97,66 @@ describe('close()', () => {
 
   test('settles a call that is still creating its entry, and sends nothing afterwards', async () => {
     for (const atMs of [0, 10, 25, 35, 45]) {
-      const { billing, receiver, another } = setUp({ journal: slowJournal(memoryJournal(), 20) })
+      const { billing, fakeApi, anotherClient } = setUp({ journal: slowJournal(memoryJournal(), 20) })
       const asked = billing.charge(coffee, order).catch((error: unknown) => error as Error)
-      await pass(atMs)
+      await advanceTime(atMs)
       await settled(billing.close())
-      const sent = receiver.ledger.requests.length
+      const sent = fakeApi.ledger.requests.length
       const answer = await settled(asked)
       if (answer instanceof Error) expect(answer).toBeInstanceOf(ClientClosedError)
       else expect(['succeeded', 'deferred', 'unknown']).toContain(answer.status)
-      await pass(MAX_LEASE_MS)
-      expect(receiver.ledger.requests).toHaveLength(sent)
-      expect(await settled(another().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      await advanceTime(MAX_LEASE_MS)
+      expect(fakeApi.ledger.requests).toHaveLength(sent)
+      expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     }
   })
 
   test('leaves queued background calls in the journal', async () => {
-    const { billing, receiver, another } = setUp({ client: { concurrency: 1 }, receiver: { latencyMs: 1000 } })
+    const { billing, fakeApi, anotherClient } = setUp({ client: { concurrency: 1 }, fakeApi: { latencyMs: 1000 } })
     for (let number = 1; number <= 5; number += 1) {
       await settled(billing.charge(coffee, { operationId: `order-${number}`, background: true }))
     }
     await settled(billing.close())
-    const sent = receiver.ledger.requests.length
+    const sent = fakeApi.ledger.requests.length
     expect(sent).toBeLessThan(5)
-    await pass(60_000)
-    expect(receiver.ledger.requests).toHaveLength(sent)
-    expect(await settled(another().resume())).toMatchObject({ succeeded: 5 - sent })
-    expect(receiver.ledger.effects).toHaveLength(5)
+    await advanceTime(60_000)
+    expect(fakeApi.ledger.requests).toHaveLength(sent)
+    expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 5 - sent })
+    expect(fakeApi.ledger.effects).toHaveLength(5)
   })
 
   test('stops background delivery and a running resume()', async () => {
-    const { billing, receiver, another } = setUp({ client: { concurrency: 1 } })
-    const lost = another({ retry: { maxAttempts: 1 }, fetch: () => Promise.reject(new TypeError('Failed to fetch')) })
+    const { billing, fakeApi, anotherClient } = setUp({ client: { concurrency: 1 } })
+    const lost = anotherClient({
+      retry: { maxAttempts: 1 },
+      fetch: () => Promise.reject(new TypeError('Failed to fetch')),
+    })
     for (let number = 1; number <= 4; number += 1)
       await settled(lost.charge(coffee, { operationId: `order-${number}` }))
-    receiver.faults.add(delay(1000))
+    fakeApi.faults.add(delay(1000))
     billing.start()
     const resumed = billing.resume()
-    await pass(500)
+    await advanceTime(500)
     await settled(billing.close())
     expect(await settled(resumed)).toMatchObject({ total: 4 })
-    const sent = receiver.ledger.requests.length
+    const sent = fakeApi.ledger.requests.length
     expect(sent).toBeLessThan(4)
-    await pass(600_000)
-    expect(receiver.ledger.requests).toHaveLength(sent)
+    await advanceTime(600_000)
+    expect(fakeApi.ledger.requests).toHaveLength(sent)
     expect(vi.getTimerCount()).toBe(0)
   })
 
   test('rejects a call made right after close()', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const closed = billing.close()
     await expect(billing.charge(coffee, order)).rejects.toBeInstanceOf(ClientClosedError)
     await settled(closed)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('is idempotent, and later calls throw without storing or sending', async () => {
-    const { billing, receiver, journal } = setUp()
+    const { billing, fakeApi, journal } = setUp()
     await settled(Promise.all([billing.close(), billing.close()]))
     await settled(billing.close())
     const calls: (() => Promise<unknown>)[] = [
@@ -160,21 +173,21 @@ describe('close()', () => {
       expect(error).toMatchObject({ code: 'ERR_CLIENT_CLOSED', sentByThisCall: false })
     }
     expect(() => billing.start()).toThrow(ClientClosedError)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     expect((await journal.list({}, 10)).entries).toHaveLength(0)
   })
 
   test('leaves a caller-supplied journal open', async () => {
-    const { billing, another } = setUp()
+    const { billing, anotherClient } = setUp()
     await settled(billing.close())
-    expect(await settled(another().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
   })
 
   test('is called by `await using`', async () => {
-    const { receiver, journal } = setUp()
+    const { fakeApi, journal } = setUp()
     let kept: BillingClient | undefined
     {
-      await using billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: receiver.fetch })
+      await using billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: fakeApi.fetch })
       kept = billing
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     }
@@ -189,22 +202,22 @@ describe('unhandled rejections', () => {
     const events: string[] = []
     const unhandled = await unhandledIn(async () => {
       const inner = memoryJournal()
-      const { billing, another } = setUp({ journal: inner, receiver: { faults: [loseResponse()] } })
+      const { billing, anotherClient } = setUp({ journal: inner, fakeApi: { faults: [loseResponse()] } })
       await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
       const journal = interceptJournal(inner, (_call, run) =>
         isFailing ? Promise.reject(createJournalError()) : run(),
       )
-      const started = another({ journal })
+      const started = anotherClient({ journal })
       started.subscribe((event) => events.push(event.type))
       started.start()
       isFailing = true
       void started.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true }).catch(() => {})
-      await pass(60_000)
+      await advanceTime(60_000)
       isFailing = false
-      await pass(60_000)
+      await advanceTime(60_000)
       for (let number = 1; number <= 20; number += 1) {
         isFailing = number % 2 === 0
-        await pass(1700)
+        await advanceTime(1700)
       }
       isFailing = false
       await settled(started.close())
@@ -221,7 +234,7 @@ describe('unhandled rejections', () => {
       const { billing } = setUp({ journal })
       void billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1' })
       void billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true })
-      await pass(60_000)
+      await advanceTime(60_000)
     })
     expect(unhandled).toHaveLength(2)
     expect(unhandled.every((error) => error instanceof JournalUnavailableError)).toBe(true)
@@ -233,7 +246,7 @@ describe('unhandled rejections', () => {
       const journal = interceptJournal(memoryJournal(), (call, run) =>
         isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
       )
-      const { billing } = setUp({ journal, receiver: { faults: [status(503)] } })
+      const { billing } = setUp({ journal, fakeApi: { faults: [status(503)] } })
       const calls = [billing.charge(coffee, order), billing.charge(coffee, order)]
       calls.forEach((call) => void call.catch(() => {}))
       isFailing = true
@@ -249,14 +262,14 @@ describe('unhandled rejections', () => {
       const journal = interceptJournal(memoryJournal(), (_call, run) =>
         isFailing ? Promise.reject(createJournalError()) : run(),
       )
-      const { billing } = setUp({ journal, receiver: { faults: [status(503)], latencyMs: 100 } })
+      const { billing } = setUp({ journal, fakeApi: { faults: [status(503)], latencyMs: 100 } })
       const controller = new AbortController()
       billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
       billing.charge(coffee, { operationId: 'order-2', deadlineMs: 50 }).catch(() => {})
-      await pass(60)
+      await advanceTime(60)
       isFailing = true
       controller.abort()
-      await pass(60_000)
+      await advanceTime(60_000)
       await settled(billing.close())
     })
     expect(unhandled).toEqual([])
@@ -278,11 +291,11 @@ describe('process-wide side effects', () => {
     const counts = (): number[] => names.map((name) => process.listenerCount(name))
     const before = counts()
     const exit = vi.spyOn(process, 'exit').mockImplementation((() => {}) as never)
-    const { billing } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+    const { billing } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     expect(counts()).toEqual(before)
     const stop = billing.start()
     await settled(billing.charge(coffee, { ...order, background: true }))
-    await pass(60_000)
+    await advanceTime(60_000)
     expect(counts()).toEqual(before)
     stop()
     await settled(billing.close())
@@ -294,22 +307,22 @@ describe('process-wide side effects', () => {
 
 describe('a suspended process', () => {
   test('times out the request in flight on waking, and retries with the same key', async () => {
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     let fetches = 0
     const { billing } = setUp({
       client: {
         fetch: async (input, init) => {
           fetches += 1
-          const answer = await receiver.fetch(input, init)
+          const answer = await fakeApi.fetch(input, init)
           // The connection dropped while the process was suspended, so no response ever arrives.
           return fetches === 1 ? await new Promise<never>(() => {}) : answer
         },
       },
     })
     const asked = billing.charge(coffee, order)
-    await quiet()
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'sending', attemptsBegun: 1 }])
+    await flushPending()
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending', attemptsBegun: 1 }])
     // Nothing runs for a minute, and then all timers fire late.
     vi.setSystemTime(Date.now() + 60_000)
     const first = await settled(asked)
@@ -318,18 +331,18 @@ describe('a suspended process', () => {
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     }
     expect(fetches).toBe(2)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   })
 
   test('the next invocation finishes a call that a handler did not await', async () => {
-    const { billing, another, receiver } = setUp({ client: { fetch: () => new Promise<never>(() => {}) } })
+    const { billing, anotherClient, fakeApi } = setUp({ client: { fetch: () => new Promise<never>(() => {}) } })
     void billing.charge(coffee, order)
-    await quiet()
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'sending' }])
-    await pass(MAX_LEASE_MS)
-    expect(await settled(another({ fetch: receiver.fetch }).resume())).toMatchObject({ succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    await flushPending()
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending' }])
+    await advanceTime(MAX_LEASE_MS)
+    expect(await settled(anotherClient({ fetch: fakeApi.fetch }).resume())).toMatchObject({ succeeded: 1 })
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
@@ -340,14 +353,14 @@ describe('a page without a secure context', () => {
     try {
       expect(crypto.subtle).toBeUndefined()
       const { randomOperationId } = await import('billonce')
-      const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+      const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
       const operationId = randomOperationId()
       expect(operationId).toMatch(/^[0-9a-f-]{36}$/)
       expect(randomOperationId()).not.toBe(operationId)
       const outcome = await settled(billing.charge(coffee, { operationId }))
       expect(outcome).toMatchObject({ status: 'succeeded', key: expect.stringMatching(/^[0-9a-f-]{36}$/) })
-      expect(await settled(another().resume())).toMatchObject({ total: 0 })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(await settled(anotherClient().resume())).toMatchObject({ total: 0 })
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     } finally {
       vi.unstubAllGlobals()
     }
@@ -422,7 +435,7 @@ describe('importing the package and creating a client', () => {
     try {
       const client = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, fetch: createFakeApi().fetch })
       client.subscribe(() => {})
-      await pass(60_000)
+      await advanceTime(60_000)
       expect(readdirSync(folder)).toEqual([])
       await client.close()
       expect(readdirSync(folder)).toEqual([])
@@ -432,16 +445,16 @@ describe('importing the package and creating a client', () => {
   })
 
   test('a charge without a usable journal throws a typed error and sends nothing', async () => {
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const client = createBillingClient({
       baseUrl: BASE_URL,
       scope: SCOPE,
       journal: indexedDbJournal(),
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
     })
     const error: unknown = await settled(client.charge(coffee, order).catch((thrown: unknown) => thrown))
     expect(error).toBeInstanceOf(JournalUnavailableError)
     expect(error).toMatchObject({ sentByThisCall: false })
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 })

@@ -7,7 +7,7 @@ import { createBillingClient, memoryJournal } from 'billonce'
 import { prune } from 'billonce/admin'
 import { expect, test, vi } from 'vitest'
 import { getInternals } from '../../../src/core/client/internals.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 const DAY_MS = 86_400_000
 const OPERATIONS_A_ROUND = 1000
@@ -50,7 +50,7 @@ test('heap, timers and listeners have not grown after 50,000 operations', async 
   const measureAfter = async (total: number) => {
     for (let done = operations; done < total; done += OPERATIONS_A_ROUND) {
       await settled(Promise.all(Array.from({ length: OPERATIONS_A_ROUND }, call)))
-      await pass(30 * 60_000)
+      await advanceTime(30 * 60_000)
       expect([keys.size, handled]).toEqual([OPERATIONS_A_ROUND, operations])
       keys.clear()
 
@@ -61,7 +61,7 @@ test('heap, timers and listeners have not grown after 50,000 operations', async 
 
     for (const _ of [1, 2, 3]) {
       collectGarbage()
-      await pass(60_000)
+      await advanceTime(60_000)
     }
     const listeners = [
       ...[signal, getInternals(billing).journal.closing].flatMap((target) => getEventListeners(target, 'abort')),

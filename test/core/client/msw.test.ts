@@ -7,8 +7,8 @@ import { afterAll, afterEach, beforeAll, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 import { BASE_URL, coffee, SCOPE } from '../../support/world.ts'
 
-const receiver = createFakeApi()
-const server = setupServer(...handlers(receiver, { baseUrl: BASE_URL }))
+const fakeApi = createFakeApi()
+const server = setupServer(...handlers(fakeApi, { baseUrl: BASE_URL }))
 // Created before msw starts, which works because the client looks up fetch for each request.
 const billing = createBillingClient({
   baseUrl: BASE_URL,
@@ -19,7 +19,7 @@ const billing = createBillingClient({
 })
 
 beforeAll(() => server.listen({ onUnhandledFrame: 'error' }))
-afterEach(() => receiver.reset())
+afterEach(() => fakeApi.reset())
 afterAll(() => server.close())
 
 test('charges, records usage and consumes credits through msw', async () => {
@@ -29,7 +29,7 @@ test('charges, records usage and consumes credits through msw', async () => {
     await billing.consumeCredits({ amount: 5 }, { operationId: 'msw-1' }),
   ]
   expect(outcomes.map((outcome) => outcome.status)).toEqual(['succeeded', 'succeeded', 'succeeded'])
-  expect(receiver.ledger.effects.map((effect) => effect.kind)).toEqual(['charge', 'usage', 'credits'])
+  expect(fakeApi.ledger.effects.map((effect) => effect.kind)).toEqual(['charge', 'usage', 'credits'])
 })
 
 test.each([
@@ -41,15 +41,15 @@ test.each([
   ['silence', stall({ attempt: 1 })],
   ['stalled after the headers', stall({ attempt: 1, after: 'headers' })],
 ])('retries and charges once if the response is %s', async (what, fault) => {
-  receiver.faults.add(fault)
+  fakeApi.faults.add(fault)
   const outcome = await billing.charge(coffee, { operationId: `msw-${what}` })
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('reports a declined card as rejected', async () => {
   const outcome = await billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'msw-declined' })
   expect(outcome).toMatchObject({ status: 'rejected', rejection: { code: 'card_declined' } })
-  expect(receiver.ledger.effects).toHaveLength(0)
+  expect(fakeApi.ledger.effects).toHaveLength(0)
 })

@@ -5,7 +5,7 @@ import type { ChargeParams, WriteOptions } from 'billonce'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()
@@ -13,7 +13,7 @@ virtualTime()
 const once = { maxAttempts: 1 } as const
 
 test('rejects a blank or "undefined" ID, which two orders could share', async () => {
-  const { billing, receiver, journal } = setUp()
+  const { billing, fakeApi, journal } = setUp()
   const order: { id?: string } = {}
   for (const operationId of ['   ', '\u200b', String(order.id), '[object Object]']) {
     const refusal = { code: 'ERR_INVALID_INPUT', field: 'operationId', sentByThisCall: false }
@@ -25,44 +25,44 @@ test('rejects a blank or "undefined" ID, which two orders could share', async ()
   })
   expect(() => setUp({ client: { scope: ' ' } })).toThrow(expect.objectContaining({ field: 'scope' }))
   expect(() => setUp({ client: { endpoint: ' ' } })).toThrow(expect.objectContaining({ field: 'endpoint' }))
-  expect(receiver.ledger.requests).toEqual([])
+  expect(fakeApi.ledger.requests).toEqual([])
   expect((await journal.list({}, 1)).entries).toEqual([])
 })
 
 test('reuses the key when the application retries the whole call', async () => {
-  const { billing, another, receiver } = setUp({
+  const { billing, anotherClient, fakeApi } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   const first = await settled(billing.charge({ ...coffee }, { operationId: 'order-1' }))
   expect(first).toMatchObject({ status: 'unknown', delivery: 'continues' })
-  const second = await settled(another().charge({ ...coffee }, { operationId: 'order-1' }))
+  const second = await settled(anotherClient().charge({ ...coffee }, { operationId: 'order-1' }))
   expect(second).toMatchObject({ status: 'succeeded', key: first.key, markedReplay: true })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('derives the same key on another device with its own journal', async () => {
-  const { billing, another, receiver } = setUp({
+  const { billing, anotherClient, fakeApi } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   const first = await settled(billing.charge(coffee, { operationId: 'order-1' }))
-  const second = await settled(another({ journal: memoryJournal() }).charge(coffee, { operationId: 'order-1' }))
+  const second = await settled(anotherClient({ journal: memoryJournal() }).charge(coffee, { operationId: 'order-1' }))
   expect(second).toMatchObject({ status: 'succeeded', key: first.key })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('allows volatile fields to differ, and sends the first values', async () => {
-  const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ client: { retry: once }, fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const volatile = { operationId: 'order-1', volatileFields: ['paymentMethod', 'metadata'] } as const
   const first = { ...coffee, paymentMethod: 'tok_1', metadata: { at: 1, nonce: 'a' } }
   const second = { ...coffee, paymentMethod: 'tok_2', metadata: { at: 2, nonce: 'b' } }
   const { key } = await settled(billing.charge(first, volatile))
   expect(await settled(billing.charge(second, volatile))).toMatchObject({ status: 'succeeded', key })
-  expectIdenticalRequests(receiver)
-  expect(receiver.ledger.effects).toMatchObject([{ params: first }])
+  expectIdenticalRequests(fakeApi)
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: first }])
 })
 
 test('treats a field as volatile if either call declares it', async () => {
@@ -72,18 +72,18 @@ test('treats a field as volatile if either call declares it', async () => {
     [volatile, plain],
     [plain, volatile],
   ] as const) {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     await settled(billing.charge({ ...coffee, paymentMethod: 'tok_1' }, one))
     const again = await settled(billing.charge({ ...coffee, paymentMethod: 'tok_2' }, other))
     expect(again).toMatchObject({ status: 'succeeded', source: 'journal' })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   }
 })
 
 test('throws a conflict that names a changed field, instead of using a second key', async () => {
-  const { billing, receiver, journal } = setUp({
+  const { billing, fakeApi, journal } = setUp({
     client: { retry: once },
-    receiver: { faults: [status(503, { attempt: 1 })] },
+    fakeApi: { faults: [status(503, { attempt: 1 })] },
   })
   const first = { ...coffee, paymentMethod: 'tok_secret_1', metadata: { at: 1 } }
   await settled(billing.charge(first, { operationId: 'order-1' }))
@@ -104,19 +104,19 @@ test('throws a conflict that names a changed field, instead of using a second ke
   expect(String(error)).not.toMatch(/tok_secret/)
   expect(await journal.list({}, 10)).toEqual(stored)
   expect(await settled(billing.charge(first, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('rejects volatileFields that the write does not allow', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const options = { operationId: 'order-1', volatileFields: ['amount'] } as unknown as WriteOptions<'metadata'>
   await expect(settled(billing.charge(coffee, options))).rejects.toMatchObject({ field: 'volatileFields' })
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })
 
 test.each([false, true])('can share one options object between a charge and usage (frozen: %s)', async (isFrozen) => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const options: WriteOptions<never> = { operationId: 'job-7' }
   if (isFrozen) Object.freeze(options)
   const before = JSON.stringify(options)
@@ -125,46 +125,46 @@ test.each([false, true])('can share one options object between a charge and usag
   const credits = await settled(billing.consumeCredits({ amount: 3 }, options))
   expect([charge.status, usage.status, credits.status]).toEqual(['succeeded', 'succeeded', 'succeeded'])
   expect(new Set([charge.key, usage.key, credits.key]).size).toBe(3)
-  expect(receiver.ledger.requests.map((request) => request.kind)).toEqual(['charge', 'usage', 'credits'])
-  expect(receiver.ledger.effects).toHaveLength(3)
+  expect(fakeApi.ledger.requests.map((request) => request.kind)).toEqual(['charge', 'usage', 'credits'])
+  expect(fakeApi.ledger.effects).toHaveLength(3)
   expect(JSON.stringify(options)).toBe(before)
 })
 
 test('does not carry a custom idempotency key over to the next call', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   await settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'legacy-1' }))
   const next = await settled(billing.charge(coffee, { operationId: 'order-2' }))
   expect(next.key).not.toBe('legacy-1')
-  expect(receiver.ledger.requests.map((request) => request.key)).toEqual(['legacy-1', next.key])
+  expect(fakeApi.ledger.requests.map((request) => request.key)).toEqual(['legacy-1', next.key])
 })
 
 test('treats one operationId with two meters as two operations', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const one = await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-7' }))
   const two = await settled(billing.recordUsage({ meter: 'imports', quantity: 1 }, { operationId: 'job-7' }))
   expect(one.key).not.toBe(two.key)
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 test('bills a job once when it reruns in new processes, and returns the stored result', async () => {
-  const { another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const runs = []
   for (let run = 1; run <= 4; run += 1) {
-    const billing = another({ retry: once })
+    const billing = anotherClient({ retry: once })
     runs.push(await settled(billing.charge(coffee, { operationId: 'job-42:charge' })))
     await billing.close()
   }
   expect(runs.map((outcome) => outcome.status)).toEqual(['unknown', 'succeeded', 'succeeded', 'succeeded'])
   expect(runs.map((outcome) => outcome.source)).toEqual(['journal', 'receiver', 'journal', 'journal'])
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('throws a conflict if a retry adds metadata, and still delivers the original', async () => {
-  const { billing, receiver, journal } = setUp({
+  const { billing, fakeApi, journal } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   const first = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   expect(first.status).toBe('unknown')
@@ -175,68 +175,71 @@ test('throws a conflict if a retry adds metadata, and still delivers the origina
   )
   expect(error).toMatchObject({ code: 'ERR_OPERATION_CONFLICT', fields: ['metadata'], sentByThisCall: false })
   expect(String(error)).not.toMatch(/very private/)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
   expect(await journal.list({}, 10)).toEqual(stored)
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('sends the original body even if the parameters are mutated during a backoff', async () => {
-  const { billing, another, receiver } = setUp({
+  const { billing, anotherClient, fakeApi } = setUp({
     client: { retry: { maxAttempts: 2 } },
-    receiver: { faults: [status(503, { attempt: [1, 2] })] },
+    fakeApi: { faults: [status(503, { attempt: [1, 2] })] },
   })
   const params = { ...coffee, amount: 450 as number, metadata: { items: ['cup'] } }
   const asked = billing.charge(params, { operationId: 'order-1' })
   params.amount = 999_999
   params.metadata.items.push('before the first byte')
-  await pass(0)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  await advanceTime(0)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
   params.metadata.items.push('while the backoff runs')
   expect(await settled(asked)).toMatchObject({ status: 'unknown' })
   params.metadata.items.push('before the resume')
-  expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })
-  expect(receiver.ledger.requests).toHaveLength(3)
-  expectIdenticalRequests(receiver)
-  expect(receiver.ledger.effects).toMatchObject([{ params: { amount: 450, metadata: { items: ['cup'] } } }])
+  expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
+  expect(fakeApi.ledger.requests).toHaveLength(3)
+  expectIdenticalRequests(fakeApi)
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: { amount: 450, metadata: { items: ['cup'] } } }])
 })
 
 test('ignores the order of properties in a repeated call', async () => {
-  const { billing, receiver } = setUp({ client: { retry: once }, receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ client: { retry: once }, fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const one = { amount: 450, currency: 'eur', customer: 'cus_1', metadata: { a: 1, b: { c: 2, d: [1, 2] } } }
   const other = { metadata: { b: { d: [1, 2], c: 2 }, a: 1 }, customer: 'cus_1', currency: 'eur', amount: 450 }
   await settled(billing.charge(one, { operationId: 'order-1' }))
   expect(await settled(billing.charge(other, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
-  expectIdenticalRequests(receiver)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('throws a conflict if a repeated call reorders an array', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const withItems = (...items: string[]): ChargeParams => ({ ...coffee, metadata: { items } })
   await settled(billing.charge(withItems('cup', 'cake'), { operationId: 'order-1' }))
   await expect(settled(billing.charge(withItems('cake', 'cup'), { operationId: 'order-1' }))).rejects.toMatchObject({
     code: 'ERR_OPERATION_CONFLICT',
     fields: ['metadata'],
   })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('sends an identical body on every attempt', async () => {
-  const { billing, another, receiver } = setUp({ receiver: { faults: [status(503, { attempt: [1, 2] })] } })
+  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(503, { attempt: [1, 2] })] } })
   await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }))
-  await pass(5000)
+  await advanceTime(5000)
   await settled(
-    another({ journal: memoryJournal() }).recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }),
+    anotherClient({ journal: memoryJournal() }).recordUsage(
+      { meter: 'exports', quantity: 3 },
+      { operationId: 'job-7' },
+    ),
   )
-  expect(receiver.ledger.requests).toHaveLength(4)
-  expectIdenticalRequests(receiver)
-  expect(receiver.ledger.requests[0]?.body).toBe('{"meter":"exports","quantity":3}')
+  expect(fakeApi.ledger.requests).toHaveLength(4)
+  expectIdenticalRequests(fakeApi)
+  expect(fakeApi.ledger.requests[0]?.body).toBe('{"meter":"exports","quantity":3}')
 })
 
 test('resends the stored body after an upgrade adds a default to the definition', async () => {
-  const { journal, receiver, another } = setUp({
-    receiver: {
+  const { journal, fakeApi, anotherClient } = setUp({
+    fakeApi: {
       routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } },
       faults: [loseResponse({ attempt: 1 })],
     },
@@ -252,22 +255,22 @@ test('resends the stored body after an upgrade adds a default to the definition'
   const older = refund({})
   const newer = refund({ reason: 'requested_by_customer' })
   const call = { operationId: 'refund-1' }
-  await settled(another({ retry: once }).write(older, { charge: 'ch_1' }, call))
-  const upgraded = another({ writes: [newer] })
+  await settled(anotherClient({ retry: once }).write(older, { charge: 'ch_1' }, call))
+  const upgraded = anotherClient({ writes: [newer] })
   expect(await settled(upgraded.resume())).toMatchObject({ succeeded: 1 })
   const again = await settled(upgraded.write(newer, { charge: 'ch_1' }, call))
   expect(again).toMatchObject({ status: 'succeeded', source: 'journal' })
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expectIdenticalRequests(receiver)
-  expect(receiver.ledger.requests[0]?.body).toBe('{"charge":"ch_1"}')
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expectIdenticalRequests(fakeApi)
+  expect(fakeApi.ledger.requests[0]?.body).toBe('{"charge":"ch_1"}')
   expect((await journal.list({}, 10)).entries).toHaveLength(1)
 })
 
 test('sends a custom idempotency key unchanged and remembers it', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(503, { attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503, { attempt: 1 })] } })
   const options = { operationId: 'order-1', idempotencyKey: 'legacy:order-1' }
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ status: 'succeeded', key: 'legacy:order-1' })
-  expect(receiver.ledger.requests.map((request) => request.key)).toEqual(['legacy:order-1', 'legacy:order-1'])
+  expect(fakeApi.ledger.requests.map((request) => request.key)).toEqual(['legacy:order-1', 'legacy:order-1'])
   expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({
     key: 'legacy:order-1',
     source: 'journal',
@@ -275,7 +278,7 @@ test('sends a custom idempotency key unchanged and remembers it', async () => {
 })
 
 test('throws a conflict for a second key on one operation, or one key on two', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   await settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'legacy-1' }))
   const otherKey = billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'legacy-2' })
   await expect(settled(otherKey)).rejects.toMatchObject({ fields: ['idempotencyKey'] })
@@ -283,16 +286,16 @@ test('throws a conflict for a second key on one operation, or one key on two', a
   await expect(settled(otherName)).rejects.toMatchObject({ fields: ['operationId'] })
   const otherKind = billing.consumeCredits({ amount: 1 }, { operationId: 'order-1', idempotencyKey: 'legacy-1' })
   await expect(settled(otherKind)).rejects.toMatchObject({ fields: ['kind'] })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test.each(['', 'has space', 'ümlaut', 'q"uote', 'back\\slash', 'x'.repeat(256), 'line\nbreak'])(
   'rejects the idempotency key %j before storing anything',
   async (idempotencyKey) => {
-    const { billing, receiver, journal } = setUp()
+    const { billing, fakeApi, journal } = setUp()
     const asked = settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey }))
     await expect(asked).rejects.toBeInstanceOf(InvalidInputError)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     expect((await journal.list({}, 10)).entries).toHaveLength(0)
   },
 )
@@ -307,56 +310,56 @@ test.each([
   ['trimmed, then padded', 'order-1', ' order-1\u00a0'],
   ['NFC, then padded NFD', typed, `${listed} `],
 ])('bills two spellings of one ID once, under the first spelling: %s', async (_, first, second) => {
-  const { billing, another, journal, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, anotherClient, journal, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const once = await settled(billing.charge(coffee, { operationId: first }))
-  const again = await settled(another().charge(coffee, { operationId: second }))
-  const queued = await settled(another().charge(coffee, { operationId: second, background: true }))
+  const again = await settled(anotherClient().charge(coffee, { operationId: second }))
+  const queued = await settled(anotherClient().charge(coffee, { operationId: second, background: true }))
   expect([again.key, queued.key]).toEqual([once.key, once.key])
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
   expect((await journal.list({}, 9)).entries).toMatchObject([{ operationId: first }])
 })
 
 test('sends the stored body when a call uses another Unicode form', async () => {
-  const { billing, another, receiver } = setUp({
+  const { billing, anotherClient, fakeApi } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   const metadata = { file: typed }
   await settled(billing.charge({ ...coffee, metadata }, { operationId: typed }))
-  const again = another().charge({ ...coffee, metadata: { file: listed } }, { operationId: listed })
+  const again = anotherClient().charge({ ...coffee, metadata: { file: listed } }, { operationId: listed })
   expect(await settled(again)).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.requests).toHaveLength(2)
-  expectIdenticalRequests(receiver)
-  expect(receiver.ledger.effects).toMatchObject([{ params: { metadata } }])
+  expect(fakeApi.ledger.requests).toHaveLength(2)
+  expectIdenticalRequests(fakeApi)
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: { metadata } }])
 })
 
 test('keeps the stored spelling of an ID in the next revision', async () => {
-  const { billing, receiver, journal } = setUp({ client: { operationIds: 'local' }, receiver: { faults: [refusal] } })
+  const { billing, fakeApi, journal } = setUp({ client: { operationIds: 'local' }, fakeApi: { faults: [refusal] } })
   const usage = { quantity: 1, customer: 'cus_1' }
   await settled(billing.recordUsage({ ...usage, meter: typed }, { operationId: typed }))
   const again = billing.recordUsage({ ...usage, meter: listed }, { operationId: listed, revision: 2 })
   expect(await settled(again)).toMatchObject({ status: 'succeeded', revision: 2 })
-  expect(receiver.ledger.effects).toMatchObject([{ params: { meter: typed } }])
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: { meter: typed } }])
   const stored = { operationId: typed, subject: typed }
   expect((await journal.list({}, 9)).entries).toMatchObject([stored, { ...stored, revision: 2 }])
 })
 
 test('bills once if one client gets two Unicode spellings of an ID concurrently', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const calls = [typed, listed, `${typed} `].map((operationId) => billing.charge(coffee, { operationId }))
   const keys = (await settled(Promise.all(calls))).map(({ key }) => key)
   expect(new Set(keys).size).toBe(1)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('treats two Unicode spellings of an ID as separate operations once both are stored', async () => {
-  const { billing, another, receiver } = setUp()
+  const { billing, anotherClient, fakeApi } = setUp()
   // Two processes check at the same moment, so neither sees the other's entry.
-  const both = [billing.charge(coffee, { operationId: typed }), another().charge(coffee, { operationId: listed })]
+  const both = [billing.charge(coffee, { operationId: typed }), anotherClient().charge(coffee, { operationId: listed })]
   const [one, other] = await settled(Promise.all(both))
   expect(one?.key).not.toBe(other?.key)
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
   for (const [operationId, outcome] of [
     [typed, one],
     [listed, other],
@@ -364,19 +367,19 @@ test('treats two Unicode spellings of an ID as separate operations once both are
     expect(await settled(billing.charge(coffee, { operationId }))).toMatchObject({ key: outcome?.key })
     expect(await settled(billing.find({ kind: 'charge', operationId }))).toMatchObject({ key: outcome?.key })
   }
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 test('finds, cancels and retries an operation by another spelling of its ID', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [refusal] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [refusal] } })
   const { key } = await settled(billing.charge(coffee, { operationId: typed }))
   const ref = { kind: 'charge', operationId: `${listed} ` }
   expect(await settled(billing.find(ref))).toMatchObject({ key, status: 'rejected' })
-  expect(await viewsOf(billing, { operationId: listed })).toMatchObject([{ key }])
+  expect(await listAllEntries(billing, { operationId: listed })).toMatchObject([{ key }])
   const decision = { source: 'decision', by: 'Ada', why: 'not at the receiver', found: 'not-applied' } as const
   await settled(recordEvidence(billing, ref, decision))
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   const offline = setUp({ client: { credentials: () => ({ scope: 'nobody', headers: {} }) } })
   await settled(offline.billing.charge(coffee, { operationId: typed }))
   expect(await settled(offline.billing.cancel(ref))).toMatchObject({ status: 'canceled' })
@@ -391,9 +394,9 @@ test.each([
   ['👩💻', '👩\u200d💻'],
   ['میخواهم', 'می\u200cخواهم'],
 ])('treats %s and %s as two operations', async (one, other) => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   for (const operationId of [one, other]) await settled(billing.charge(coffee, { operationId }))
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 test('emits an event that lists the invisible characters in a new ID', async () => {
@@ -415,7 +418,7 @@ async function storedBefore({ journal }: World, operationId: string): Promise<st
 }
 
 test('rejects a new ID like "order-undefined", which two orders could share', async () => {
-  const { billing, receiver, journal } = setUp()
+  const { billing, fakeApi, journal } = setUp()
   const order: { number?: number } = {}
   for (const operationId of [`order-${order.number}`, 'None', 'invoice:null:3', '#N/A']) {
     const refused = { code: 'ERR_INVALID_INPUT', field: 'operationId', sentByThisCall: false }
@@ -425,7 +428,7 @@ test('rejects a new ID like "order-undefined", which two orders could share', as
   }
   const usage = billing.recordUsage({ meter: 'undefined', quantity: 1 }, { operationId: 'job-1' })
   await expect(settled(usage)).rejects.toMatchObject({ field: 'meter' })
-  expect(receiver.ledger.requests).toEqual([])
+  expect(fakeApi.ledger.requests).toEqual([])
   expect((await journal.list({}, 1)).entries).toEqual([])
   // The error message suggests quoting the word if it is real data.
   const quoted = await settled(billing.charge(coffee, { operationId: "customer:'null'" }))
@@ -439,11 +442,11 @@ test('still finds, continues, cancels and settles a stored operation with an ID 
   const key = await storedBefore(continued, operationId)
   expect(await settled(continued.billing.find(ref))).toMatchObject({ key })
   expect(await settled(continued.billing.charge(coffee, { operationId }))).toMatchObject({ key, status: 'succeeded' })
-  expect(continued.receiver.ledger.effects).toHaveLength(1)
+  expect(continued.fakeApi.ledger.effects).toHaveLength(1)
   const canceled = setUp()
   await storedBefore(canceled, operationId)
   expect(await settled(canceled.billing.cancel(ref))).toMatchObject({ status: 'canceled' })
-  const unknown = setUp({ client: { retry: once }, receiver: { faults: [status(503)] } })
+  const unknown = setUp({ client: { retry: once }, fakeApi: { faults: [status(503)] } })
   await storedBefore(unknown, operationId)
   await settled(unknown.billing.charge(coffee, { operationId }))
   const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1' } } as const
@@ -451,18 +454,18 @@ test('still finds, continues, cancels and settles a stored operation with an ID 
 })
 
 test('treats eur and EUR, or 1 and "1", as equal and sends the stored body', async () => {
-  const { billing, another, receiver } = setUp({
+  const { billing, anotherClient, fakeApi } = setUp({
     client: { retry: once },
-    receiver: { faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
-  const charge = another().charge({ ...coffee, currency: 'EUR' }, { operationId: 'order-1' })
+  const charge = anotherClient().charge({ ...coffee, currency: 'EUR' }, { operationId: 'order-1' })
   expect(await settled(charge)).toMatchObject({ status: 'succeeded' })
-  expectIdenticalRequests(receiver)
+  expectIdenticalRequests(fakeApi)
   const quantities = [1, '1', '1.0', '1.000', 1]
   for (const quantity of quantities)
     await settled(billing.recordUsage({ meter: 'pages', quantity }, { operationId: 'job-1' }))
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
   const other = billing.recordUsage({ meter: 'pages', quantity: '1.001' }, { operationId: 'job-1' })
   await expect(settled(other)).rejects.toMatchObject({ fields: ['quantity'] })
 })

@@ -5,7 +5,7 @@ import { listEntries, prune, reconcile } from 'billonce/admin'
 import { createFakeApi, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
-import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -53,17 +53,17 @@ describe('createBillingClient', () => {
   })
 
   test.each([undefined, 'order-1'])('a charge with %s as its options asks for operationId', async (options) => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const charging = billing.charge(coffee, options as never)
 
     await expect(charging).rejects.toThrow(InvalidInputError)
     await expect(charging).rejects.toThrow('operationId')
     await expect(charging).rejects.toMatchObject({ field: 'options' })
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
   })
 
   test.each([null, 'SIGTERM', 5])('every client method rejects %s as its options', async (wrong) => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const options = wrong as unknown as object
     for (const call of [
       () => billing.close(options),
@@ -80,22 +80,22 @@ describe('createBillingClient', () => {
     await expect(all.next()).rejects.toMatchObject({ field: 'states' })
     // None of the invalid calls closed the client.
     expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('treats a baseUrl with and without a trailing slash as one endpoint', async () => {
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const journal = memoryJournal()
     for (const baseUrl of ['https://billing.test', 'https://billing.test/', 'HTTPS://BILLING.test:443']) {
-      const billing = createBillingClient({ ...base, baseUrl, journal, fetch: receiver.fetch })
+      const billing = createBillingClient({ ...base, baseUrl, journal, fetch: fakeApi.fetch })
       expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
     }
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('neither mutates its options nor sees later mutations', async () => {
-    const receiver = createFakeApi({ faults: [status(503)] })
-    const options = { ...base, journal: memoryJournal(), fetch: receiver.fetch, retry: { maxAttempts: 2 } }
+    const fakeApi = createFakeApi({ faults: [status(503)] })
+    const options = { ...base, journal: memoryJournal(), fetch: fakeApi.fetch, retry: { maxAttempts: 2 } }
     const billing = createBillingClient(options)
     options.retry.maxAttempts = 50
     options.scope = 'org_2/test'
@@ -119,10 +119,10 @@ describe('a call', () => {
     [{ operationId: 'x', idempotency_key: 'y' }, 'idempotency_key'],
     [{ operationId: 'x', timeout: 5 }, 'timeout'],
   ])('rejects the options %o', async (options, field) => {
-    const { billing, receiver, journal } = setUp()
+    const { billing, fakeApi, journal } = setUp()
     const asked = billing.charge(coffee, options as WriteOptions<never>)
     await expect(asked).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field })
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     expect((await journal.list({}, 10)).entries).toHaveLength(0)
   })
 
@@ -146,10 +146,10 @@ describe('a custom write', () => {
     readParams: (params: { charge: string; amount: number; note?: string }) => params,
     readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply } : undefined),
   })
-  const receiver = { routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } } }
+  const fakeApi = { routes: { 'v1/refunds': { kind: 'refund', idPrefix: 're_' } } }
 
   test('is deduplicated and journaled like a charge', async () => {
-    const world = setUp({ receiver: { ...receiver, faults: [status(503, { attempt: 1, afterEffect: true })] } })
+    const world = setUp({ fakeApi: { ...fakeApi, faults: [status(503, { attempt: 1, afterEffect: true })] } })
     const params = { charge: 'ch_1', amount: 5, note: 'a' }
     const options = { operationId: 'case-1', volatileFields: ['note'] } as const
     expect(await settled(world.billing.write(refund, params, options))).toMatchObject({
@@ -163,7 +163,7 @@ describe('a custom write', () => {
     })
     const other = { charge: 'ch_2', amount: 5 }
     expect(await settled(world.billing.write(refund, other, options))).toMatchObject({ receipt: { id: 're_000002' } })
-    expect(world.receiver.ledger.effects).toHaveLength(2)
+    expect(world.fakeApi.ledger.effects).toHaveLength(2)
     expect(await world.billing.find({ kind: 'refund', operationId: 'case-1', subject: 'ch_2' })).toMatchObject({
       status: 'succeeded',
     })
@@ -182,7 +182,7 @@ describe('a custom write', () => {
       }),
     })
     const world = setUp({
-      receiver: {
+      fakeApi: {
         routes: { 'v1/form-refunds': { kind: 'form-refund', idPrefix: 'fr_' } },
         faults: [status(503, { attempt: 1 })],
       },
@@ -191,13 +191,13 @@ describe('a custom write', () => {
     expect(await settled(world.billing.write(form, { charge: 'ch_1', amount: 5 }, options))).toMatchObject({
       status: 'queued',
     })
-    await pass(60_000)
-    expectIdenticalRequests(world.receiver)
-    expect(world.receiver.ledger.requests).toMatchObject([
+    await advanceTime(60_000)
+    expectIdenticalRequests(world.fakeApi)
+    expect(world.fakeApi.ledger.requests).toMatchObject([
       { body: 'charge=%22ch_1%22&amount=5', headers: { 'content-type': 'application/x-www-form-urlencoded' } },
       { body: 'charge=%22ch_1%22&amount=5' },
     ])
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('throws before storing anything if its body or content type is invalid', async () => {
@@ -208,7 +208,7 @@ describe('a custom write', () => {
       { body: new Uint8Array(1), contentType: 'text/plain' },
     ]
     for (const encoded of odd) {
-      const { billing, journal, receiver: asked } = setUp({ receiver })
+      const { billing, journal, fakeApi: asked } = setUp({ fakeApi })
       const strange = defineWrite({ ...refund, encode: () => encoded as { body: string; contentType: string } })
       await expect(billing.write(strange, { charge: 'ch_1', amount: 5 }, { operationId: 'x' })).rejects.toMatchObject({
         code: 'ERR_INVALID_INPUT',
@@ -220,17 +220,17 @@ describe('a custom write', () => {
   })
 
   test('throws if its kind is built in or already registered', async () => {
-    const { billing, another } = setUp({ receiver })
+    const { billing, anotherClient } = setUp({ fakeApi })
     const twin = { ...refund, kind: 'charge' }
     const asked = billing.write(twin, { charge: 'ch_1', amount: 5 }, { operationId: 'x' })
     await expect(asked).rejects.toMatchObject({ field: 'kind' })
-    const given = another({ writes: [refund] })
+    const given = anotherClient({ writes: [refund] })
     const other = { ...refund, path: 'v1/elsewhere' }
     await expect(given.write(other, { charge: 'c', amount: 5 }, { operationId: 'x' })).rejects.toMatchObject({
       field: 'kind',
     })
-    expect(() => another({ writes: [refund, { ...refund }] })).toThrow(InvalidInputError)
-    expect(() => another({ writes: [{ ...refund, kind: 'usage' }] })).toThrow(InvalidInputError)
+    expect(() => anotherClient({ writes: [refund, { ...refund }] })).toThrow(InvalidInputError)
+    expect(() => anotherClient({ writes: [{ ...refund, kind: 'usage' }] })).toThrow(InvalidInputError)
   })
 
   test('throws for an invalid definition', async () => {

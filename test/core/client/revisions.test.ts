@@ -4,7 +4,15 @@ import type { BillingClient, BillingEvent, Outcome } from 'billonce'
 import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../delivery/fault-injection.ts'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../../support/world.ts'
+import {
+  coffee,
+  advanceTime,
+  settled,
+  setUp,
+  listAllEntries,
+  virtualTime,
+  recordNotApplied,
+} from '../../support/world.ts'
 
 virtualTime()
 
@@ -32,12 +40,12 @@ const refusalOf = async (asked: Promise<unknown>): Promise<unknown> => {
 }
 
 test('charges another card as revision 2, with a new key, after a decline', async () => {
-  const { billing, receiver } = await afterDecline()
+  const { billing, fakeApi } = await afterDecline()
   const outcome = await settled(billing.charge(otherCard, second))
   expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
-  expect(receiver.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_card_2' } }])
-  expect(new Set(receiver.ledger.requests.map((request) => request.key)).size).toBe(2)
-  expect(await viewsOf(billing)).toMatchObject([
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_card_2' } }])
+  expect(new Set(fakeApi.ledger.requests.map((request) => request.key)).size).toBe(2)
+  expect(await listAllEntries(billing)).toMatchObject([
     { revision: 1, state: 'rejected' },
     { revision: 2, state: 'succeeded' },
   ])
@@ -46,7 +54,7 @@ test('charges another card as revision 2, with a new key, after a decline', asyn
 })
 
 test('returns the latest stored revision if the call gives none', async () => {
-  const { billing, receiver } = await afterDecline()
+  const { billing, fakeApi } = await afterDecline()
   expect(await settled(billing.charge(declined, order))).toMatchObject({ status: 'rejected', source: 'journal' })
   await expect(settled(billing.charge(otherCard, order))).rejects.toMatchObject({ code: 'ERR_OPERATION_CONFLICT' })
   await settled(billing.charge(otherCard, second))
@@ -55,45 +63,48 @@ test('returns the latest stored revision if the call gives none', async () => {
     revision: 2,
     source: 'journal',
   })
-  expect(receiver.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
 })
 
 test('charges once for concurrent calls of revision 2, from one client or two', async () => {
-  const { billing, another, receiver } = await afterDecline({ receiver: { latencyMs: 10 } })
+  const { billing, anotherClient, fakeApi } = await afterDecline({ fakeApi: { latencyMs: 10 } })
   const outcomes = await settled(
-    Promise.all([billing, billing, another(), another()].map((client) => client.charge(otherCard, second))),
+    Promise.all([billing, billing, anotherClient(), anotherClient()].map((client) => client.charge(otherCard, second))),
   )
   expect(outcomes.every((outcome) => outcome.status === 'succeeded' && outcome.revision === 2)).toBe(true)
   expect(new Set(outcomes.map((outcome) => outcome.key)).size).toBe(1)
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expect(await viewsOf(billing)).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expect(await listAllEntries(billing)).toHaveLength(2)
 })
 
 test('opens only one of two concurrently requested revisions', async () => {
-  const { billing, another, receiver } = await afterDecline({ receiver: { latencyMs: 10 } })
+  const { billing, anotherClient, fakeApi } = await afterDecline({ fakeApi: { latencyMs: 10 } })
   const results = await settled(
-    Promise.allSettled([billing.charge(otherCard, second), another().charge(otherCard, { ...order, revision: 3 })]),
+    Promise.allSettled([
+      billing.charge(otherCard, second),
+      anotherClient().charge(otherCard, { ...order, revision: 3 }),
+    ]),
   )
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(results.filter((result) => result.status === 'fulfilled').length).toBeGreaterThan(0)
-  expect(await viewsOf(billing)).toHaveLength(2)
+  expect(await listAllEntries(billing)).toHaveLength(2)
 })
 
 test.each<[string, Parameters<typeof setUp>[0]]>([
-  ['sending', { client: { retry: { maxAttempts: 1 } }, receiver: { faults: [loseResponse({ attempt: 1 })] } }],
-  ['pending', { receiver: { faults: [status(429, { attempt: 1 })] } }],
+  ['sending', { client: { retry: { maxAttempts: 1 } }, fakeApi: { faults: [loseResponse({ attempt: 1 })] } }],
+  ['pending', { fakeApi: { faults: [status(429, { attempt: 1 })] } }],
   [
     'unknown',
-    { receiver: { faults: [status(422, { attempt: 1, body: { error: { code: 'idempotency_key_reused' } } })] } },
+    { fakeApi: { faults: [status(422, { attempt: 1, body: { error: { code: 'idempotency_key_reused' } } })] } },
   ],
 ])('throws for revision 2 while revision 1 is %s, and stores and sends nothing', async (state, options) => {
-  const { billing, receiver, journal } = setUp(options)
+  const { billing, fakeApi, journal } = setUp(options)
   await settled(billing.charge(coffee, order))
   const before = await journal.list({}, 10)
   const error = await refusalOf(billing.charge(otherCard, second))
   expect(error).toMatchObject({ reason: 'earlier-revision-open', entry: { state } })
   expect(await journal.list({}, 10)).toEqual(before)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('throws for revision 2 while revision 1 waits for 3-D Secure', async () => {
@@ -106,16 +117,16 @@ test('throws for revision 2 while revision 1 waits for 3-D Secure', async () => 
 })
 
 test('throws for revision 2 while revision 1 is in flight', async () => {
-  const { billing, receiver } = setUp({ receiver: { latencyMs: 1000 } })
+  const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 1000 } })
   const first = billing.charge(coffee, order)
-  await pass(100)
+  await advanceTime(100)
   await refusalOf(billing.charge(otherCard, second))
   expect(await settled(first)).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('returns the stored success instead of opening revision 2', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   await settled(billing.charge(coffee, order))
   expect(await settled(billing.charge(otherCard, second))).toMatchObject({
     status: 'succeeded',
@@ -123,11 +134,11 @@ test('returns the stored success instead of opening revision 2', async () => {
     source: 'journal',
   })
   expect(await settled(billing.charge(otherCard, { ...order, revision: 7 }))).toMatchObject({ revision: 1 })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('throws for revision 2 after revision 1 was canceled', async () => {
-  const { billing } = setUp({ receiver: { faults: [status(429, { attempt: 1 })] } })
+  const { billing } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
   await settled(billing.charge(coffee, order))
   await settled(billing.cancel(ref))
   expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'earlier-revision-canceled' })
@@ -140,12 +151,12 @@ test('throws for a revision below a stored one', async () => {
 })
 
 test('accepts any revision number for an operation that is not in the journal', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   expect(await settled(billing.charge(coffee, { ...order, revision: 5 }))).toMatchObject({
     status: 'succeeded',
     revision: 5,
   })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe('a rejection that the server did not cache under the key', () => {
@@ -154,29 +165,29 @@ describe('a rejection that the server did not cache under the key', () => {
   }
 
   test('blocks the next revision until recordEvidence() confirms the rejection', async () => {
-    const { billing, receiver } = setUp({ receiver: invalid })
+    const { billing, fakeApi } = setUp({ fakeApi: invalid })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'rejected',
       rejection: { kind: 'invalid', code: 'no_such_customer', behindKey: false },
     })
     expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'unrecorded-refusal' })
-    await vouch(billing, { kind: 'charge', ...order })
+    await recordNotApplied(billing, { kind: 'charge', ...order })
     const outcome = await settled(billing.charge(otherCard, second))
     expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('allows the next revision with names: "own"', async () => {
-    const { billing } = setUp({ client: { operationIds: 'local' }, receiver: invalid })
+    const { billing } = setUp({ client: { operationIds: 'local' }, fakeApi: invalid })
     await settled(billing.charge(coffee, order))
     expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 })
 
 test('delays the next revision while a lost attempt may still run, if the server forgets rejected keys', async () => {
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { dialect: standard({ keepsRejections: false }) },
-    receiver: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
+    fakeApi: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
   })
   expect(await settled(billing.charge(declined, order))).toMatchObject({
     status: 'unknown',
@@ -184,10 +195,10 @@ test('delays the next revision while a lost attempt may still run, if the server
     attempts: 2,
   })
   expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'earlier-revision-open' })
-  await pass(121_000)
+  await advanceTime(121_000)
   expect(await settled(billing.resume())).toMatchObject({ rejected: 1 })
   expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe('a late success that contradicts a rejection', () => {
@@ -203,24 +214,24 @@ describe('a late success that contradicts a rejection', () => {
     const held = new Promise<void>((resolve) => (release = resolve))
     let fetches = 0
     const world = setUp({
-      receiver: { faults: [status(402, { request: 2, body: { error: { code: 'card_declined' } } })] },
+      fakeApi: { faults: [status(402, { request: 2, body: { error: { code: 'card_declined' } } })] },
     })
-    const slow = world.another({
+    const slow = world.anotherClient({
       retry: { attemptTimeoutMs: 250_000, deadlineMs: 600_000 },
       fetch: async (input, init) => {
         fetches += 1
-        const response = await world.receiver.fetch(input, init)
+        const response = await world.fakeApi.fetch(input, init)
         if (fetches === 1) await held
         return response
       },
     })
     slow.subscribe((event) => events.push(event))
     const late = slow.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     const lockless = interceptJournal(world.journal, async (call, run) =>
       call.method === 'isGone' ? true : await run(),
     )
-    const other = world.another({ journal: lockless })
+    const other = world.anotherClient({ journal: lockless })
     expect(await settled(other.charge(coffee, order))).toMatchObject({ status: 'rejected' })
     return { world, late, release, events }
   }
@@ -237,30 +248,32 @@ describe('a late success that contradicts a rejection', () => {
       settled: { state: 'rejected', rejection: { code: 'card_declined' } },
       contradiction: { word: 'succeeded', attempt: 1, receipt: { id: 'ch_000001' } },
     })
-    for (const client of [world.billing, world.another()] satisfies BillingClient[]) {
+    for (const client of [world.billing, world.anotherClient()] satisfies BillingClient[]) {
       expect(await client.find(ref)).toMatchObject({ reason: 'contradicted' })
       expect(await settled(client.charge(coffee, order))).toMatchObject({ reason: 'contradicted' })
       expect(await settled(client.charge(otherCard, second))).toMatchObject({ reason: 'contradicted', revision: 1 })
     }
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expect(await viewsOf(world.billing)).toMatchObject([{ state: 'rejected', outcome: { reason: 'contradicted' } }])
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(world.billing)).toMatchObject([
+      { state: 'rejected', outcome: { reason: 'contradicted' } },
+    ])
   })
 
   test('stops a later revision that is already open', async () => {
     const { world, late, release } = await contradicted()
-    world.receiver.faults.add(status(429, { when: (request) => request.body.includes('pm_card_2') }))
+    world.fakeApi.faults.add(status(429, { when: (request) => request.body.includes('pm_card_2') }))
     expect(await settled(world.billing.charge(otherCard, second))).toMatchObject({ status: 'deferred', revision: 2 })
     release()
     await settled(late)
-    world.receiver.faults.clear()
-    const sent = world.receiver.ledger.requests.length
+    world.fakeApi.faults.clear()
+    const sent = world.fakeApi.ledger.requests.length
     expect(await settled(world.billing.charge(otherCard, second))).toMatchObject({ reason: 'contradicted' })
-    expect(await settled(world.another().resume())).toMatchObject({ total: 1, succeeded: 0 })
-    const stop = world.another().start()
-    await pass(600_000)
+    expect(await settled(world.anotherClient().resume())).toMatchObject({ total: 1, succeeded: 0 })
+    const stop = world.anotherClient().start()
+    await advanceTime(600_000)
     stop()
-    expect(world.receiver.ledger.requests).toHaveLength(sent)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(sent)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expect(await world.billing.find(ref)).toMatchObject({ reason: 'contradicted' })
   })
 })
@@ -268,14 +281,14 @@ describe('a late success that contradicts a rejection', () => {
 test.each([0, -1, 1.5, Number.NaN, '2' as unknown as number, 2 ** 53])(
   'rejects the invalid revision %s',
   async (revision) => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     await expect(billing.charge(coffee, { ...order, revision })).rejects.toMatchObject({ field: 'revision' })
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   },
 )
 
 test('never resends a charge that waits for customer action', async () => {
-  const { billing, another, receiver } = setUp()
+  const { billing, anotherClient, fakeApi } = setUp()
   const params = { ...coffee, paymentMethod: 'pm_requires_action' }
   const first = await settled(billing.charge(params, order))
   expect(first).toMatchObject({
@@ -283,12 +296,12 @@ test('never resends a charge that waits for customer action', async () => {
     progress: 'requires_action',
     nextAction: { type: 'redirect', url: 'https://bank.example/authenticate' },
   })
-  const again = await settled(another().charge(params, order))
+  const again = await settled(anotherClient().charge(params, order))
   expect(again).toMatchObject({
     status: 'accepted',
     nextAction: (first as { nextAction?: unknown }).nextAction,
     source: 'journal',
   })
-  expect(await settled(another().resume())).toMatchObject({ total: 0, needEvidence: { accepted: 1 } })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { accepted: 1 } })
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })

@@ -2,7 +2,7 @@
 import { meter } from 'billonce/meter'
 import { loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()
@@ -19,7 +19,7 @@ describe('an ID that contains a word like "null" or "undefined"', () => {
     const world = setUp()
     const { key } = await settled(world.billing.charge(coffee, { operationId }))
     await settled(world.billing.charge(coffee, { operationId }))
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expect(findWarnings(world)).toMatchObject([{ key, part }])
   })
 
@@ -27,8 +27,8 @@ describe('an ID that contains a word like "null" or "undefined"', () => {
     const world = setUp()
     await settled(world.billing.recordUsage({ meter: 'null-checks', quantity: 1 }, { operationId: 'job-1' }))
     await settled(meter(world.billing, 'null-checks').add(2))
-    await pass(11_000)
-    expect(world.receiver.ledger.effects.map(({ params }) => params['quantity'])).toEqual([1, 2])
+    await advanceTime(11_000)
+    expect(world.fakeApi.ledger.effects.map(({ params }) => params['quantity'])).toEqual([1, 2])
     expect(findWarnings(world)).toMatchObject([{ part: 'null' }, { part: 'null' }])
   })
 
@@ -49,29 +49,32 @@ describe('an ID with an invisible character', () => {
     ['a no-break space', 'order 991', 'order\u00a0991'],
     ['a word joiner and another Unicode form', 'M\u00fcller', 'Mu\u0308ller\u2060'],
   ])('matches the stored clean ID despite %s', async (_, clean, pasted) => {
-    const { billing, another, receiver } = setUp({
+    const { billing, anotherClient, fakeApi } = setUp({
       client: { retry: { maxAttempts: 1 } },
-      receiver: { faults: [loseResponse({ attempt: 1 })] },
+      fakeApi: { faults: [loseResponse({ attempt: 1 })] },
     })
     const { key } = await settled(billing.charge(coffee, { operationId: clean }))
-    expect(await settled(another().charge(coffee, { operationId: pasted }))).toMatchObject({ key, status: 'succeeded' })
+    expect(await settled(anotherClient().charge(coffee, { operationId: pasted }))).toMatchObject({
+      key,
+      status: 'succeeded',
+    })
     expect(await settled(billing.find({ kind: 'charge', operationId: pasted }))).toMatchObject({ key })
-    expect(await viewsOf(billing, { operationId: pasted })).toMatchObject([{ key }])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(billing, { operationId: pasted })).toMatchObject([{ key }])
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('charges once if both forms are called concurrently', async () => {
-    const { billing, receiver } = setUp({ client: { credentials: () => ({ scope: 'org_42/test', headers: {} }) } })
+    const { billing, fakeApi } = setUp({ client: { credentials: () => ({ scope: 'org_42/test', headers: {} }) } })
     const calls = ['order-991', 'order-991\u200b'].map((operationId) => billing.charge(coffee, { operationId }))
     await settled(Promise.all(calls))
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('matches the stored clean meter name', async () => {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     for (const name of ['exports', 'exports\u200b'])
       await settled(billing.recordUsage({ meter: name, quantity: 1 }, { operationId: 'job-1' }))
-    expect(receiver.ledger.effects).toMatchObject([{ params: { meter: 'exports' } }])
+    expect(fakeApi.ledger.effects).toMatchObject([{ params: { meter: 'exports' } }])
   })
 
   test('keeps its own entry and key if it was stored before the clean form', async () => {

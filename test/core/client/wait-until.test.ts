@@ -22,27 +22,27 @@ function createHost() {
 test('waitUntil keeps the runtime alive until queued and retried background writes finish', async () => {
   const { waitUntil, drain } = createHost()
   const faults = [status(503, { request: 1 }), delay(100)]
-  const { billing, journal, receiver } = setUp({ client: { waitUntil }, receiver: { faults } })
+  const { billing, journal, fakeApi } = setUp({ client: { waitUntil }, fakeApi: { faults } })
   const startedAtMs = Date.now()
   for (const operationId of ['a', 'b', 'c']) await billing.charge(coffee, { operationId, background: true })
   await settled(drain())
-  expect([receiver.ledger.effects.length, await journal.countOpen()]).toEqual([3, []])
+  expect([fakeApi.ledger.effects.length, await journal.countOpen()]).toEqual([3, []])
   expect(Date.now() - startedAtMs).toBeLessThan(20_000)
 })
 
 test('waitUntil stops waiting for retries after 25 s of an outage', async () => {
   const { waitUntil, drain } = createHost()
-  const { billing, receiver } = setUp({ client: { waitUntil }, receiver: { faults: [status(503)] } })
+  const { billing, fakeApi } = setUp({ client: { waitUntil }, fakeApi: { faults: [status(503)] } })
   const startedAtMs = Date.now()
   await billing.charge(coffee, { operationId: 'a', background: true })
   expect(await settled(drain().then(() => Date.now() - startedAtMs))).toBe(25_000)
-  expect(receiver.ledger.requests.length).toBeGreaterThan(1)
+  expect(fakeApi.ledger.requests.length).toBeGreaterThan(1)
   await settled(billing.close())
 })
 
 test('waitUntil waits for a request that is still in flight at the deadline of its call', async () => {
   const { waitUntil, drain } = createHost()
-  const { billing, journal } = setUp({ client: { waitUntil }, receiver: { faults: [delay(5000)] } })
+  const { billing, journal } = setUp({ client: { waitUntil }, fakeApi: { faults: [delay(5000)] } })
   expect((await settled(billing.charge(coffee, { operationId: 'a', deadlineMs: 1000 }))).status).toBe('unknown')
   await settled(drain())
   expect(await journal.countOpen()).toEqual([])
@@ -50,9 +50,9 @@ test('waitUntil waits for a request that is still in flight at the deadline of i
 
 test('a waitUntil that throws does not fail the write', async () => {
   const waitUntil = (): never => expect.fail('outside a request')
-  const { billing, receiver } = setUp({ client: { waitUntil } })
+  const { billing, fakeApi } = setUp({ client: { waitUntil } })
   expect((await settled(billing.charge(coffee, { operationId: 'a' }))).status).toBe('succeeded')
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('rejects a waitUntil that is not a function', () => {

@@ -9,14 +9,14 @@ const LONG = { tags: ['long'] }
 const SOON = { timeout: 20_000 }
 
 async function setUp({ hasWaitUntil = false, isInObject = false } = {}) {
-  const [receiver, stripe] = [createFakeApi(), createStripe()]
+  const [fakeApi, stripe] = [createFakeApi(), createStripe()]
   /** The orders for which `onPaid` has started. */
   const paid: string[] = []
   const holds = new Map<string, Promise<void>>()
   const outbound: typeof fetch = async (input, init) => {
     const { host, pathname } = new URL(input as string)
     if (pathname.startsWith('/paid/')) paid.push(pathname.slice('/paid/'.length))
-    const server = { 'billing.test': receiver, 'api.stripe.com': stripe }[host]
+    const server = { 'billing.test': fakeApi, 'api.stripe.com': stripe }[host]
     const response = (await server?.fetch(input, init)) ?? new Response()
     await [...holds].find(([part]) => pathname.includes(part))?.[1]
     return response
@@ -54,7 +54,7 @@ async function setUp({ hasWaitUntil = false, isInObject = false } = {}) {
     expect(await Promise.all(calls)).toEqual(paths.map(() => 'left'))
   }
   const card = stripe.saveCard('pm_card_visa', 'cus_1')
-  return { worker, receiver, stripe, paid, card, call, hold, abandon }
+  return { worker, fakeApi, stripe, paid, card, call, hold, abandon }
 }
 
 describe('without waitUntil', () => {
@@ -62,14 +62,14 @@ describe('without waitUntil', () => {
     'resume() delivers a write whose Worker request has ended, without waiting for its lease',
     { tags: 'full' },
     async () => {
-      const { receiver, call, hold, abandon } = await setUp()
+      const { fakeApi, call, hold, abandon } = await setUp()
       const release = hold('/v1/charges')
-      await abandon(['/charge/order-1'], () => receiver.ledger.effects.length)
+      await abandon(['/charge/order-1'], () => fakeApi.ledger.effects.length)
       await call('/queue/order-2')
       await call('/gift/order-3')
       release()
       expect(await call('/resume')).toMatchObject({ total: 3, succeeded: 3 })
-      expect(receiver.ledger.effects).toHaveLength(3)
+      expect(fakeApi.ledger.effects).toHaveLength(3)
       expect(await call('/list')).toEqual(['succeeded', 'succeeded', 'succeeded'])
       expect(((await call('/events')) as string[]).filter((state) => state === 'succeeded')).toHaveLength(3)
     },
@@ -99,25 +99,25 @@ describe('without waitUntil', () => {
   )
 
   test('a repeated call and a second resume() take over from Worker requests that have ended', LONG, async () => {
-    const { receiver, call, hold, abandon } = await setUp()
+    const { fakeApi, call, hold, abandon } = await setUp()
     const release = hold('/v1/charges')
-    await abandon(['/charge/order-1'], () => receiver.ledger.requests.length)
-    await abandon(['/resume'], () => receiver.ledger.requests.length - 1)
+    await abandon(['/charge/order-1'], () => fakeApi.ledger.requests.length)
+    await abandon(['/resume'], () => fakeApi.ledger.requests.length - 1)
     release()
     expect(await call('/charge/order-1')).toMatchObject({ status: 'succeeded' })
     expect(await call('/resume')).toMatchObject({ total: 0 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('resume() waits for a slow request that is still running', LONG, async () => {
-    const { receiver, call, hold } = await setUp()
+    const { fakeApi, call, hold } = await setUp()
     const release = hold('/v1/charges')
     const charging = call('/charge/order-1')
-    await expect.poll(() => receiver.ledger.requests, SOON).toHaveLength(1)
+    await expect.poll(() => fakeApi.ledger.requests, SOON).toHaveLength(1)
     setTimeout(release, 3000)
     expect(await call('/resume')).toMatchObject({ waiting: 0, failed: 0 })
     expect(await charging).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('resume() finishes a payment whose Worker request ended while confirming it', LONG, async () => {
@@ -130,9 +130,9 @@ describe('without waitUntil', () => {
   })
 
   test('close() does not wait for a Worker request that has ended, and later calls are rejected', LONG, async () => {
-    const { receiver, call, hold, abandon } = await setUp()
+    const { fakeApi, call, hold, abandon } = await setUp()
     hold('/v1/charges')
-    await abandon(['/charge/order-1'], () => receiver.ledger.requests.length)
+    await abandon(['/charge/order-1'], () => fakeApi.ledger.requests.length)
     const startedAtMs = performance.now()
     await call('/close')
     expect(performance.now() - startedAtMs).toBeLessThan(SOON.timeout)
@@ -140,22 +140,22 @@ describe('without waitUntil', () => {
   })
 
   test('an unbound ctx.waitUntil and a missing journal get errors that name the fix', LONG, async () => {
-    const { receiver, call } = await setUp()
+    const { fakeApi, call } = await setUp()
     expect(await call('/unbound/order-1')).toMatch(/^InvalidInputError.*=> ctx\.waitUntil/s)
     expect(await call('/no-journal/order-1')).toMatch(/^JournalUnavailableError.*d1Driver/)
-    expect([await call('/list'), receiver.ledger.requests]).toEqual([[], []])
+    expect([await call('/list'), fakeApi.ledger.requests]).toEqual([[], []])
   })
 })
 
 describe('with waitUntil', () => {
   test('a background write is retried, and a callback finishes, after the response', { tags: 'full' }, async () => {
-    const { receiver, paid, card, call, hold, abandon } = await setUp({ hasWaitUntil: true })
-    receiver.faults.add(status(503, { attempt: [1, 2] }))
+    const { fakeApi, paid, card, call, hold, abandon } = await setUp({ hasWaitUntil: true })
+    fakeApi.faults.add(status(503, { attempt: [1, 2] }))
     const release = hold('/v1/charges')
     expect(await call('/queue/order-1')).toMatchObject({ status: 'queued' })
     release()
     await expect.poll(() => call('/list'), SOON).toEqual(['succeeded'])
-    expect([receiver.ledger.requests.length, receiver.ledger.effects.length]).toEqual([3, 1])
+    expect([fakeApi.ledger.requests.length, fakeApi.ledger.effects.length]).toEqual([3, 1])
 
     const finish = hold('/paid/')
     await abandon([`/rent/a/${card}`], () => paid.length)
@@ -183,17 +183,17 @@ describe.each([
     'a charge and a payment are each billed once if workerd is killed before their responses',
     { tags },
     async () => {
-      const { worker, receiver, stripe, paid, card, call, hold } = await setUp({ hasWaitUntil: true, isInObject })
+      const { worker, fakeApi, stripe, paid, card, call, hold } = await setUp({ hasWaitUntil: true, isInObject })
       const releases = [hold('/v1/charges'), hold('/confirm')]
       const paths = ['/charge/order-1', `/rent/a/${card}`]
       const killed = Promise.allSettled(paths.map(call))
-      await expect.poll(() => [receiver.ledger.effects.length, stripe.ledger.charges.length], SOON).toEqual([1, 1])
+      await expect.poll(() => [fakeApi.ledger.effects.length, stripe.ledger.charges.length], SOON).toEqual([1, 1])
       await worker.restart()
       expect((await killed).map((result) => result.status)).toEqual(['rejected', 'rejected'])
       for (const release of releases) release()
       expect(await call('/list')).toEqual(['sending'])
       expect(await Promise.all(paths.map(call))).toMatchObject([{ status: 'succeeded' }, { status: 'paid' }])
-      expect([receiver.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([1, 1, ['a']])
+      expect([fakeApi.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([1, 1, ['a']])
     },
   )
 })

@@ -2,7 +2,7 @@
 import { defineWrite, DeliveryAbortedError, memoryJournal } from 'billonce'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, pass, quiet, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests, slowJournal } from './fault-injection.ts'
 
 virtualTime()
@@ -12,18 +12,18 @@ const thrown = (error: unknown): unknown => error
 
 test('an abort between attempts ends the call at once, leaving no timer and no later request', async () => {
   vi.spyOn(Math, 'random').mockReturnValue(0.999)
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { retry: { baseDelayMs: 3000 } },
-    receiver: { faults: [status(503, { attempt: 1 })] },
+    fakeApi: { faults: [status(503, { attempt: 1 })] },
   })
   const controller = new AbortController()
   const reason = new Error('the user went away')
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
-  await pass(100)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  await advanceTime(100)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
   const at = performance.now()
   controller.abort(reason)
-  await quiet()
+  await flushPending()
   const error = await asked
   expect(performance.now()).toBe(at)
   expect(error).toBeInstanceOf(DeliveryAbortedError)
@@ -36,118 +36,118 @@ test('an abort between attempts ends the call at once, leaving no timer and no l
   })
   expect(String(error)).toMatch(/not canceled/)
   expect(vi.getTimerCount()).toBe(0)
-  await pass(600_000)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  await advanceTime(600_000)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
   vi.restoreAllMocks()
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expectIdenticalRequests(receiver)
+  expectIdenticalRequests(fakeApi)
 })
 
 test("an abort during an attempt stops retries, but the attempt's result is stored", async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [delay(5000, { attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [delay(5000, { attempt: 1 })] } })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
-  await pass(1000)
+  await advanceTime(1000)
   controller.abort()
-  await quiet()
+  await flushPending()
   expect(await asked).toMatchObject({ name: 'AbortError', sentByThisCall: true, entry: { state: 'sending' } })
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', delivery: 'continues' })
-  await pass(600_000)
+  await advanceTime(600_000)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded', attempts: 1 })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('resume() gets the result of an aborted attempt whose response was lost', async () => {
-  const { billing, another, receiver } = setUp({
-    receiver: { faults: [delay(5000, { attempt: 1 }), loseResponse({ attempt: 1 })] },
+  const { billing, anotherClient, fakeApi } = setUp({
+    fakeApi: { faults: [delay(5000, { attempt: 1 }), loseResponse({ attempt: 1 })] },
   })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
-  await pass(1000)
+  await advanceTime(1000)
   controller.abort()
-  await pass(600_000)
+  await advanceTime(600_000)
   expect(await asked).toMatchObject({ code: 'ERR_DELIVERY_ABORTED' })
-  expect(receiver.ledger.requests).toHaveLength(1)
-  expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
+  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('stores and sends nothing if the signal is already aborted', async () => {
-  const { billing, receiver, journal } = setUp()
+  const { billing, fakeApi, journal } = setUp()
   const reason = 'too late'
   const error = await billing.charge(coffee, { ...order, signal: AbortSignal.abort(reason) }).catch(thrown)
   expect(error).toMatchObject({ code: 'ERR_DELIVERY_ABORTED', sentByThisCall: false, entry: undefined, cause: reason })
-  await pass(60_000)
+  await advanceTime(60_000)
   expect((await journal.list({}, 10)).entries).toHaveLength(0)
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })
 
 test('an abort while the entry is being stored ends the call and sends nothing', async () => {
-  const { billing, receiver } = setUp({ journal: slowJournal(memoryJournal(), 50) })
+  const { billing, fakeApi } = setUp({ journal: slowJournal(memoryJournal(), 50) })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
-  await pass(20)
+  await advanceTime(20)
   controller.abort()
   const error = await settled(asked)
   expect(error).toMatchObject({ code: 'ERR_DELIVERY_ABORTED' })
-  await pass(600_000)
-  expect(receiver.ledger.requests).toHaveLength(0)
+  await advanceTime(600_000)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
   // An attempt that was stored but never sent certainly had no effect.
   expect(await settled(billing.find({ kind: 'charge', ...order }))).toMatchObject({ status: 'deferred' })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
 })
 
 test('an abort while credentials are loading ends the call at once', async () => {
-  const { billing, receiver } = setUp({ client: { credentials: () => new Promise(() => {}) } })
+  const { billing, fakeApi } = setUp({ client: { credentials: () => new Promise(() => {}) } })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
-  await pass(1000)
+  await advanceTime(1000)
   const at = performance.now()
   controller.abort()
-  await quiet()
+  await flushPending()
   expect(await asked).toMatchObject({
     code: 'ERR_DELIVERY_ABORTED',
     sentByThisCall: false,
     entry: { state: 'pending' },
   })
   expect(performance.now()).toBe(at)
-  await pass(60_000)
-  expect(receiver.ledger.requests).toHaveLength(0)
+  await advanceTime(60_000)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })
 
 test('aborting one caller does not affect another', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(503, { attempt: [1, 2] })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503, { attempt: [1, 2] })] } })
   const controller = new AbortController()
   const one = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
   const other = billing.charge(coffee, order)
-  await pass(0)
+  await advanceTime(0)
   controller.abort()
-  await quiet()
+  await flushPending()
   expect(await one).toMatchObject({ code: 'ERR_DELIVERY_ABORTED' })
   expect(await settled(other)).toMatchObject({ status: 'succeeded', attempts: 3 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([0, 1, 5, 30])(
   'call, abort and call again in one tick takes effect once (journal latency %i ms)',
   async (ms) => {
-    const { billing, receiver } = setUp(ms === 0 ? {} : { journal: slowJournal(memoryJournal(), ms) })
+    const { billing, fakeApi } = setUp(ms === 0 ? {} : { journal: slowJournal(memoryJournal(), ms) })
     const controller = new AbortController()
     const first = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
     controller.abort()
     const second = billing.charge(coffee, order)
     expect(await settled(second)).toMatchObject({ status: 'succeeded' })
     expect(await settled(first)).toMatchObject({ code: 'ERR_DELIVERY_ABORTED' })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   },
 )
 
 test('retrying an aborted call charges exactly once, regardless of timing', async () => {
   for (let abortAtMs = 0; abortAtMs <= 30; abortAtMs += 1) {
     for (const waitMs of [0, 1, 3, 7]) {
-      const { billing, receiver } = setUp({ journal: slowJournal(memoryJournal(), 3) })
+      const { billing, fakeApi } = setUp({ journal: slowJournal(memoryJournal(), 3) })
       const controller = new AbortController()
       const first = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
       await vi.advanceTimersByTimeAsync(abortAtMs)
@@ -156,8 +156,8 @@ test('retrying an aborted call charges exactly once, regardless of timing', asyn
       const second = await settled(billing.charge(coffee, order))
       expect(second, `abort at ${abortAtMs}, again ${waitMs} later`).toMatchObject({ status: 'succeeded' })
       await settled(first)
-      expect(receiver.ledger.effects).toHaveLength(1)
-      expectIdenticalRequests(receiver)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
+      expectIdenticalRequests(fakeApi)
     }
   }
 })
@@ -169,7 +169,7 @@ test(
     const warnings: Error[] = []
     const onWarning = (warning: Error): void => void warnings.push(warning)
     process.on('warning', onWarning)
-    const { billing, receiver } = setUp({ receiver: { faults: [status(503, { attempt: [1, 2] })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503, { attempt: [1, 2] })] } })
     const { signal } = new AbortController()
     const added = vi.spyOn(signal, 'addEventListener')
     const removed = vi.spyOn(signal, 'removeEventListener')
@@ -178,7 +178,7 @@ test(
     )
     const outcomes = await settled(Promise.all(calls))
     expect(outcomes.every((outcome) => outcome.status === 'succeeded' && outcome.attempts === 3)).toBe(true)
-    await quiet()
+    await flushPending()
     expect(added.mock.calls.length).toBeGreaterThan(0)
     const balance = new Map<unknown, number>()
     for (const [, listener] of added.mock.calls) balance.set(listener, (balance.get(listener) ?? 0) + 1)
@@ -186,8 +186,8 @@ test(
     expect([...balance.values()].every((left) => left === 0)).toBe(true)
     expect(warnings).toEqual([])
     expect(vi.getTimerCount()).toBe(0)
-    expect(receiver.ledger.effects).toHaveLength(500)
-    expect(receiver.ledger.summary().keysWithOtherBytes).toBe(0)
+    expect(fakeApi.ledger.effects).toHaveLength(500)
+    expect(fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
     process.off('warning', onWarning)
   },
 )
@@ -202,13 +202,13 @@ test('rejects a signal that is not an AbortSignal', async () => {
 })
 
 test('delivers a queued background call even if its signal fires afterwards', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const controller = new AbortController()
   const queued = await settled(billing.charge(coffee, { ...order, background: true, signal: controller.signal }))
   controller.abort()
   expect(queued.status).toBe('queued')
-  await pass(1000)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  await advanceTime(1000)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('rethrows an error from readParams unchanged, and stores nothing', async () => {

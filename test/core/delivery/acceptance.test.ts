@@ -2,7 +2,7 @@
 import { InvalidInputError, standard } from 'billonce'
 import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, quiet, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -18,52 +18,52 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   const usageRef = { kind: 'usage', ...job }
 
   test('cancels pending usage as too-late when the day is over', async () => {
-    const { billing, receiver, events } = setUp({
+    const { billing, fakeApi, events } = setUp({
       client: { dialect },
-      receiver: { faults: [status(429, { headers: { 'retry-after': '3600' } })] },
+      fakeApi: { faults: [status(429, { headers: { 'retry-after': '3600' } })] },
     })
     const occurredAt = new Date(Date.now() + 1000)
-    await pass(2000)
+    await advanceTime(2000)
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({ status: 'deferred' })
     const stop = billing.start()
-    await pass(DAY_MS + HOUR_MS)
+    await advanceTime(DAY_MS + HOUR_MS)
     stop()
     expect(await billing.find(usageRef)).toMatchObject({ status: 'canceled', by: 'too-late' })
     expect(events).toContainEqual(expect.objectContaining({ type: 'state', from: 'pending', to: 'canceled' }))
-    const times = receiver.ledger.requests.map((request) => request.atMs)
+    const times = fakeApi.ledger.requests.map((request) => request.atMs)
     expect(Math.max(...times)).toBeLessThan(occurredAt.getTime() + DAY_MS)
     const { length } = times
-    receiver.faults.clear()
+    fakeApi.faults.clear()
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({ by: 'too-late' })
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, { ...job, reopen: true }))).toMatchObject({
       status: 'canceled',
       by: 'too-late',
     })
-    expect(receiver.ledger.requests).toHaveLength(length)
-    expect(receiver.ledger.effects).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(length)
+    expect(fakeApi.ledger.effects).toHaveLength(0)
   })
 
   test('cancels usage that is already too old without sending it', async () => {
-    const { billing, receiver, events } = setUp({ client: { dialect, operationIds: 'local' } })
+    const { billing, fakeApi, events } = setUp({ client: { dialect, operationIds: 'local' } })
     const occurredAt = new Date(Date.now() - 25 * HOUR_MS)
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({
       status: 'canceled',
       by: 'too-late',
     })
     expect(events).toContainEqual(expect.objectContaining({ type: 'state', to: 'canceled' }))
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
   test('keeps retrying usage that may have been counted instead of canceling it', async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { dialect, ...oneAttempt },
-      receiver: { keyRetentionMs: 7 * DAY_MS, faults: [loseResponse()] },
+      fakeApi: { keyRetentionMs: 7 * DAY_MS, faults: [loseResponse()] },
     })
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ status: 'unknown', delivery: 'continues' })
-    await pass(2 * DAY_MS)
-    receiver.faults.clear()
+    await advanceTime(2 * DAY_MS)
+    fakeApi.faults.clear()
     expect(await settled(billing.resume())).toMatchObject({ total: 1, canceled: 0 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('does not limit charges, or usage without the option', async () => {
@@ -74,7 +74,7 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
     expect(await settled(plain.billing.recordUsage(usage, { ...job, eventAtMs }))).toMatchObject({
       status: 'succeeded',
     })
-    await quiet()
+    await flushPending()
   })
 
   test.each([0, -1, Number.NaN, Infinity])('rejects an acceptanceMs of %s', (ms) => {

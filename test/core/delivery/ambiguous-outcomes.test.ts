@@ -12,7 +12,7 @@ import {
   slowJournal,
   startCrashableClient,
 } from './fault-injection.ts'
-import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -23,7 +23,7 @@ const declined = status(402, { request: 1, body: { error: { code: 'card_declined
 test.each(['call', 'start'] as const)(
   'stays unknown after a crash in flight, then missing credentials, then a 401 (by %s)',
   async (how) => {
-    const world = { receiver: createFakeApi({ faults: [status(401, { attempt: 2 })] }), journal: memoryJournal() }
+    const world = { fakeApi: createFakeApi({ faults: [status(401, { attempt: 2 })] }), journal: memoryJournal() }
     const turn = async (billing: BillingClient): Promise<Outcome | undefined> => {
       if (how === 'call') return await settled(billing.charge(coffee, order))
       let isTried = false
@@ -31,22 +31,22 @@ test.each(['call', 'start'] as const)(
         isTried ||= type === 'held' || type === 'attempt-ended'
       })
       const stop = billing.start()
-      while (!isTried) await pass(10)
+      while (!isTried) await advanceTime(10)
       stop()
       return await billing.find(ref)
     }
     startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
       .billing.charge(coffee, order)
       .catch(() => {})
-    await pass(MAX_LEASE_MS)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    await advanceTime(MAX_LEASE_MS)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
 
     const signedOut = startCrashableClient(world, {
       credentials: () => Promise.reject(new Error('signed out')),
     })
     expect(await turn(signedOut.billing)).toMatchObject({ status: 'unknown', reason: 'no-credentials' })
     signedOut.kill()
-    await pass(MAX_LEASE_MS)
+    await advanceTime(MAX_LEASE_MS)
 
     const { billing } = startCrashableClient(world)
     expect(await turn(billing)).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'unauthorized' })
@@ -55,8 +55,8 @@ test.each(['call', 'start'] as const)(
       code: 'ERR_REVISION_REFUSED',
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   },
 )
 
@@ -69,20 +69,20 @@ test.each(['the same client', 'another process'])(
         await new Promise((resolve) => setTimeout(resolve, 60))
         return { scope: SCOPE, headers: { authorization: 'Bearer sk_test' } }
       }
-      const { billing, another, receiver } = setUp({
+      const { billing, anotherClient, fakeApi } = setUp({
         journal: slowJournal(memoryJournal(), 10),
         client: { credentials },
       })
       const { key } = await settled(billing.charge(coffee, { ...order, background: true }))
-      const canceling = who === 'another process' ? another() : billing
-      await pass(delayMs)
+      const canceling = who === 'another process' ? anotherClient() : billing
+      await advanceTime(delayMs)
       const canceled = await settled(canceling.cancel(ref).catch((error: unknown) => error))
-      await pass(60_000)
+      await advanceTime(60_000)
       const end = await settled(billing.find({ key }))
       if (canceled instanceof Error) expect(canceled).toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
       else expect(canceled).toMatchObject({ status: 'canceled' })
       expect(end?.status).toBe(canceled instanceof Error ? 'succeeded' : 'canceled')
-      expect(receiver.ledger.requests).toHaveLength(canceled instanceof Error ? 1 : 0)
+      expect(fakeApi.ledger.requests).toHaveLength(canceled instanceof Error ? 1 : 0)
       seen.add(end?.status ?? '')
     }
     expect(seen).toEqual(new Set(['succeeded', 'canceled']))
@@ -99,18 +99,18 @@ test.each<[string, (billing: BillingClient) => Promise<Outcome>]>([
   const journal = interceptJournal(inner, ({ method }, run) =>
     isReadOnly && method === 'replace' ? Promise.reject(createJournalError()) : run(),
   )
-  const { billing, another, receiver } = setUp({ journal, client: { operationIds: 'local' } })
+  const { billing, anotherClient, fakeApi } = setUp({ journal, client: { operationIds: 'local' } })
   if (what !== 'a charge') {
-    receiver.faults.add(declined)
+    fakeApi.faults.add(declined)
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })
-    receiver.faults.clear()
+    fakeApi.faults.clear()
   }
   // Fail the journal while the request is in flight, so that the attempt itself is already stored.
-  receiver.faults.add(status(402, { body: { error: { code: 'card_declined' } } }))
-  const away = another({
+  fakeApi.faults.add(status(402, { body: { error: { code: 'card_declined' } } }))
+  const away = anotherClient({
     fetch: async (input, init) => {
       isReadOnly = true
-      return await receiver.fetch(input, init)
+      return await fakeApi.fetch(input, init)
     },
   })
   const told = await settled(call(away).catch((error: unknown) => error))
@@ -118,10 +118,10 @@ test.each<[string, (billing: BillingClient) => Promise<Outcome>]>([
   expect(told).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
   // A retry with the same key may still charge, so the rejection was not final.
   isReadOnly = false
-  receiver.faults.clear()
-  await pass(MAX_LEASE_MS)
-  expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  fakeApi.faults.clear()
+  await advanceTime(MAX_LEASE_MS)
+  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([
@@ -130,7 +130,7 @@ test.each([
   ['null', null],
 ])("sends nothing if the credentials' scope is %s after a logout", async (_what, scope) => {
   let login: Credentials = { scope: SCOPE, headers: { authorization: 'Bearer alice' } }
-  const { billing, receiver } = setUp({ client: { credentials: () => login } })
+  const { billing, fakeApi } = setUp({ client: { credentials: () => login } })
   await settled(billing.charge(coffee, order))
   // The browser would attach the next visitor's cookie to any request.
   login = { scope: scope as unknown as string, headers: {} }
@@ -140,7 +140,7 @@ test.each([
     attempts: 0,
   })
   const stop = billing.start()
-  await pass(600_000)
+  await advanceTime(600_000)
   stop()
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })

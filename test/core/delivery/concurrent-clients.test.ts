@@ -10,7 +10,7 @@ import { expect, test } from 'vitest'
 import { shareOf } from '../../support/length.ts'
 import { forEachSeed } from '../../support/replay.ts'
 import { seeded } from '../../support/seeded.ts'
-import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from './fault-injection.ts'
 
 virtualTime()
@@ -52,12 +52,12 @@ test('with slow journals and credentials: takes effect once, never reports a fal
       maxAttempts: oneOf(1, 2, 5),
       baseDelayMs: oneOf(50, 500, 5000),
     }
-    const { billing, another, receiver } = setUp({
+    const { billing, anotherClient, fakeApi } = setUp({
       journal: journal.store,
-      receiver: { faults },
+      fakeApi: { faults },
       client: { retry, ...(is(0.5) ? { credentials } : {}) },
     })
-    const clients = [billing, another(), another()]
+    const clients = [billing, anotherClient(), anotherClient()]
     const visit = async (): Promise<void> => {
       const client = oneOf(...clients)
       const act = oneOf('call', 'call', 'call', 'abort', 'resume', 'background', 'close')
@@ -70,7 +70,7 @@ test('with slow journals and credentials: takes effect once, never reports a fal
       if (act === 'abort') setTimeout(() => controller.abort(), abortAfterMs)
       const background = act === 'background'
       const said = await client.charge(coffee, { ...order, deadlineMs, signal: controller.signal, background })
-      const [effect] = receiver.ledger.effects
+      const [effect] = fakeApi.ledger.effects
       // Another client may start an attempt at the very moment of this call's last read, or while its result travels.
       const isFalse =
         said.status === 'deferred' && effect && (journal.readAtMs.get(Date.now()) ?? Date.now()) - effect.atMs > 600
@@ -82,9 +82,9 @@ test('with slow journals and credentials: takes effect once, never reports a fal
     await settled(Promise.all(visits))
     journal.heal()
     const patient = { maxAttempts: 50, deadlineMs: 600_000, alsoStatuses: [401, 429] }
-    const last = await settled(another({ credentials: headers, retry: patient }).charge(coffee, order))
-    if (last.status !== 'succeeded' || receiver.ledger.effects.length !== 1)
-      wrong.push({ seed, last: last.status, effects: receiver.ledger.effects.length })
+    const last = await settled(anotherClient({ credentials: headers, retry: patient }).charge(coffee, order))
+    if (last.status !== 'succeeded' || fakeApi.ledger.effects.length !== 1)
+      wrong.push({ seed, last: last.status, effects: fakeApi.ledger.effects.length })
     expect(wrong).toEqual([])
   })
 }, 600_000)
@@ -95,17 +95,17 @@ test('with a card that is declined and later accepted: rejections have no effect
     const { oneOf, is } = chanceOf(seed)
     const keepsRejections = is(0.5)
     const card: { declined?: string } = {}
-    const receiver = createFakeApi({ keepsRejections, paymentMethods: { pm_card: card as { declined: string } } })
+    const fakeApi = createFakeApi({ keepsRejections, paymentMethods: { pm_card: card as { declined: string } } })
     const slowly = async (input: string, init?: RequestInit): Promise<Response> => {
       await sleep(oneOf(0, 0, 500, 5000, 20_000, 40_000))
       delete card.declined
       if (is(0.5)) card.declined = 'card_declined'
-      const reply = await receiver.fetch(input, { ...init, signal: null })
+      const reply = await fakeApi.fetch(input, { ...init, signal: null })
       await sleep(oneOf(0, 0, 500, 5000, 20_000, 40_000))
       if (is(0.25)) throw new TypeError('fetch failed')
       return reply
     }
-    const { billing, another } = setUp({
+    const { billing, anotherClient } = setUp({
       client: {
         fetch: slowly as typeof fetch,
         dialect: standard({ keepsRejections }),
@@ -113,7 +113,7 @@ test('with a card that is declined and later accepted: rejections have no effect
         retry: { maxAttempts: oneOf(1, 2, 5) },
       },
     })
-    const clients = [billing, another(), another()]
+    const clients = [billing, anotherClient(), anotherClient()]
     const said: string[] = []
     const visits = Array.from({ length: oneOf(2, 3, 4, 5) }, async () => {
       const [client, act, deadlineMs] = [oneOf(...clients), oneOf('call', 'call', 'resume'), oneOf(3000, 8000, 60_000)]
@@ -122,13 +122,13 @@ test('with a card that is declined and later accepted: rejections have no effect
       said.push(await client.charge(coffee, { ...order, deadlineMs }).then(({ status: word }) => word, codeOf))
     })
     await settled(Promise.all(visits))
-    await pass(400_000)
-    if (said.includes('rejected') && receiver.ledger.effects.length > 0) wrong.push({ seed, said })
+    await advanceTime(400_000)
+    if (said.includes('rejected') && fakeApi.ledger.effects.length > 0) wrong.push({ seed, said })
     for (const revision of [2, 3, 4]) {
       await settled(billing.charge(coffee, { ...order, revision }).catch(codeOf))
-      await pass(400_000)
+      await advanceTime(400_000)
     }
-    if (receiver.ledger.effects.length > 1) wrong.push({ seed, said, effects: receiver.ledger.effects.length })
+    if (fakeApi.ledger.effects.length > 1) wrong.push({ seed, said, effects: fakeApi.ledger.effects.length })
     expect(wrong).toEqual([])
   })
 }, 600_000)

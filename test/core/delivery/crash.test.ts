@@ -8,7 +8,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import {
   createJournalError,
   expectIdenticalRequests,
@@ -24,24 +24,24 @@ const order = { operationId: 'order-1' }
 /** The crashed process's timers keep running here, but its calls never return a result. */
 const unheard = (): void => {}
 
-function aWorld(faults: readonly Fault[] = []): { receiver: Receiver; journal: JournalStore } {
-  return { receiver: createFakeApi({ faults }), journal: memoryJournal() }
+function aWorld(faults: readonly Fault[] = []): { fakeApi: Receiver; journal: JournalStore } {
+  return { fakeApi: createFakeApi({ faults }), journal: memoryJournal() }
 }
 
 /** Simulates a restart: resumes until nothing is deliverable, as `start()` would, and then reads the outcome. */
-async function afterRestart(world: { receiver: Receiver; journal: JournalStore }): Promise<{
+async function afterRestart(world: { fakeApi: Receiver; journal: JournalStore }): Promise<{
   resumed: number
   outcome: Outcome | undefined
   billing: BillingClient
 }> {
-  await pass(MAX_LEASE_MS)
+  await advanceTime(MAX_LEASE_MS)
   const { billing } = startCrashableClient(world)
   let resumed = 0
   for (let round = 0; round < 20; round += 1) {
     const summary = await settled(billing.resume())
     resumed += summary.total
     if (summary.waiting === 0) break
-    await pass(MAX_LEASE_MS)
+    await advanceTime(MAX_LEASE_MS)
   }
   return { resumed, outcome: await settled(billing.find({ kind: 'charge', ...order })), billing }
 }
@@ -51,65 +51,65 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing, isDead } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
-    await pass(1000)
+    await advanceTime(1000)
     expect(isDead()).toBe(true)
-    expect(world.receiver.ledger.requests).toHaveLength(0)
+    expect(world.fakeApi.ledger.requests).toHaveLength(0)
     const { entries } = await world.journal.list({}, 10)
     expect(entries).toMatchObject([{ state: 'sending', attemptsBegun: 1, operationId: 'order-1' }])
     const stored = entries[0]!.request
     const { outcome } = await afterRestart(world)
     expect(outcome).toMatchObject({ status: 'succeeded' })
-    expect(world.receiver.ledger.requests).toMatchObject([{ body: stored.body, key: entries[0]!.key }])
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toMatchObject([{ body: stored.body, key: entries[0]!.key }])
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('between request and response: retries with the same key', async () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
     billing.charge(coffee, order).catch(unheard)
-    await pass(1000)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    await advanceTime(1000)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
     const { outcome, resumed } = await afterRestart(world)
     expect(resumed).toBeGreaterThan(0)
     expect(outcome).toMatchObject({ status: 'succeeded' })
-    expect(world.receiver.ledger.requests).toHaveLength(2)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.requests).toHaveLength(2)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   })
 
   test('before the response is stored: retries with the same key', async () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'replace', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
-    await pass(1000)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    await advanceTime(1000)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
     const { outcome } = await afterRestart(world)
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, markedReplay: true })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   })
 
   test('after the result is stored: sends nothing more', async () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'replace', call: 1, side: 'after' })
     billing.charge(coffee, order).catch(unheard)
-    await pass(1000)
+    await advanceTime(1000)
     const { outcome, resumed } = await afterRestart(world)
     expect(resumed).toBe(0)
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 1, source: 'journal' })
-    expect(world.receiver.ledger.requests).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('before the entry is stored: sends nothing, and a repeated call charges once', async () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'insert', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
-    await pass(1000)
+    await advanceTime(1000)
     expect((await world.journal.list({}, 10)).entries).toHaveLength(0)
     const { outcome, billing: again } = await afterRestart(world)
     expect(outcome).toBeUndefined()
     expect(await settled(again.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(world.receiver.ledger.requests).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('followed by a repeated call instead of resume(): charges once', async () => {
@@ -117,18 +117,18 @@ describe('a process crash', () => {
       const world = aWorld([loseResponse({ attempt: 1 })])
       const { billing, kill } = startCrashableClient(world, {}, death)
       billing.charge(coffee, order).catch(unheard)
-      await pass(1000)
+      await advanceTime(1000)
       kill()
       const next = startCrashableClient(world)
       const first = await settled(next.billing.charge(coffee, order))
       // The crashed process's lease may outlast this call's deadline. Delivery then continues.
       if (first.status !== 'succeeded') {
         expect(first, JSON.stringify(death)).toMatchObject({ status: 'unknown', delivery: 'continues' })
-        await pass(MAX_LEASE_MS)
+        await advanceTime(MAX_LEASE_MS)
         expect(await settled(next.billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
       }
-      expect(world.receiver.ledger.effects).toHaveLength(1)
-      expectIdenticalRequests(world.receiver)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
+      expectIdenticalRequests(world.fakeApi)
     }
   })
 
@@ -138,14 +138,14 @@ describe('a process crash', () => {
       const world = aWorld([loseResponse({ attempt: 1 }), status(503, { attempt: 2 })])
       const { billing, isDead, kill } = startCrashableClient(world, {}, death)
       billing.charge(coffee, order).catch(unheard)
-      await pass(10_000)
+      await advanceTime(10_000)
       if (isDead()) died += 1
       kill()
       const { outcome, billing: next } = await afterRestart(world)
       const last = outcome ?? (await settled(next.charge(coffee, order)))
       expect(last, JSON.stringify(death)).toMatchObject({ status: 'succeeded' })
-      expect(world.receiver.ledger.effects).toHaveLength(1)
-      expectIdenticalRequests(world.receiver)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
+      expectIdenticalRequests(world.fakeApi)
       expect((await world.journal.list({}, 10)).entries).toHaveLength(1)
     }
     expect(died).toBeGreaterThan(12)
@@ -166,9 +166,9 @@ describe('a process crash', () => {
       startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
         .billing.charge(coffee, order)
         .catch(unheard)
-      await pass(1000)
-      expect(world.receiver.ledger.effects).toHaveLength(1)
-      await pass(MAX_LEASE_MS)
+      await advanceTime(1000)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
+      await advanceTime(MAX_LEASE_MS)
       const { billing } = startCrashableClient(world)
       expect(await settled(billing.charge(coffee, order))).toMatchObject({
         status: 'unknown',
@@ -180,10 +180,10 @@ describe('a process crash', () => {
       await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
         code: 'ERR_REVISION_REFUSED',
       })
-      const [view] = await viewsOf(billing)
+      const [view] = await listAllEntries(billing)
       expect(view?.attempts[0]).toMatchObject({ number: 1, result: 'unrecorded' })
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
-      expect(world.receiver.ledger.effects).toHaveLength(1)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 
@@ -191,7 +191,7 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
     billing.charge(coffee, order).catch(unheard)
-    await pass(1000)
+    await advanceTime(1000)
     const journal = interceptJournal(world.journal, async (call, run) =>
       call.method === 'isGone' ? true : await run(),
     )
@@ -199,7 +199,7 @@ describe('a process crash', () => {
     const next = startCrashableClient({ ...world, journal })
     expect(await settled(next.billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeLessThan(1000)
-    expectIdenticalRequests(world.receiver)
+    expectIdenticalRequests(world.fakeApi)
   })
 })
 
@@ -228,8 +228,8 @@ describe('queued usage', () => {
     expect(entries).toMatchObject([{ operationId: 'job-7', key: queued.key }])
     const { billing: next } = await afterRestart(world)
     await settled(next.resume())
-    expect(world.receiver.ledger.effects).toMatchObject([{ params: { meter: 'exports', quantity: 2 } }])
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toMatchObject([{ params: { meter: 'exports', quantity: 2 } }])
+    expectIdenticalRequests(world.fakeApi)
   })
 
   test('is not reported as queued until the write is durable', async () => {
@@ -240,14 +240,14 @@ describe('queued usage', () => {
       if (call.method === 'insert') await held
       return result
     })
-    const { billing, receiver } = setUp({ journal })
+    const { billing, fakeApi } = setUp({ journal })
     let answer: Queued | Outcome | undefined
     const asked = billing
       .recordUsage({ meter: 'exports', quantity: 2 }, { operationId: 'job-7', background: true })
       .then((given) => (answer = given))
-    await pass(30_000)
+    await advanceTime(30_000)
     expect(answer).toBeUndefined()
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     release()
     await settled(asked)
     expect(answer).toMatchObject({ status: 'queued' })
@@ -263,13 +263,13 @@ test('counts usage once if it is reported again for the same period after a cras
     const report = (billing: BillingClient): Promise<Outcome> =>
       billing.recordUsage({ meter: 'exports', quantity: 7 }, { operationId: 'exports:2026-11' })
     report(startCrashableClient(world, {}, death).billing).catch(unheard)
-    await pass(1000)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    await pass(MAX_LEASE_MS)
+    await advanceTime(1000)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    await advanceTime(MAX_LEASE_MS)
     const outcome = await settled(report(startCrashableClient(world).billing))
     expect(outcome).toMatchObject({ status: 'succeeded', receipt: { standing: { meter: 'exports', used: '7' } } })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   }
 })
 
@@ -307,7 +307,7 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
       const world = aWorld(faults)
       const failing = failingJournal(world.journal, (one) => one.number === number, side)
       const first = startCrashableClient({ ...world, journal: failing })
-      const requestsOf = (): number => world.receiver.ledger.requests.length
+      const requestsOf = (): number => world.fakeApi.ledger.requests.length
       const answer: unknown = await settled(call(first.billing).catch((error: unknown) => error))
       if (answer instanceof Error) {
         expect(answer).toBeInstanceOf(JournalUnavailableError)
@@ -318,18 +318,18 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
         expect(String(answer)).not.toMatch(/not charged/i)
       } else {
         expect(['succeeded', 'queued', 'deferred', 'unknown']).toContain((answer as Outcome).status)
-        if ((answer as Outcome).status === 'deferred') expect(world.receiver.ledger.effects).toHaveLength(0)
+        if ((answer as Outcome).status === 'deferred') expect(world.fakeApi.ledger.effects).toHaveLength(0)
       }
-      await pass(1000)
+      await advanceTime(1000)
       await first.billing.close()
-      expect(world.receiver.ledger.effects.length).toBeLessThanOrEqual(1)
+      expect(world.fakeApi.ledger.effects.length).toBeLessThanOrEqual(1)
       const { outcome, billing } = await afterRestart(world)
       const next = outcome?.status === 'succeeded' ? outcome : await settled(billing.charge(coffee, order))
       // If the first call never reached the server, the scripted 429 is still pending.
       const last = next.status === 'deferred' ? await settled(billing.charge(coffee, order)) : next
       expect(last).toMatchObject({ status: 'succeeded' })
-      expect(world.receiver.ledger.effects).toHaveLength(1)
-      expectIdenticalRequests(world.receiver)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
+      expectIdenticalRequests(world.fakeApi)
       expect((await world.journal.list({}, 10)).entries).toHaveLength(1)
     },
   )
@@ -341,12 +341,12 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
       const failing = failingJournal(world.journal, (one) => !isBack && one.number === number, side)
       const { billing } = startCrashableClient({ ...world, journal: failing })
       await settled(call(billing).catch((error: unknown) => error))
-      await pass(60_000)
+      await advanceTime(60_000)
       isBack = true
-      if (world.receiver.ledger.requests.length === 0) await settled(billing.charge(coffee, order))
+      if (world.fakeApi.ledger.requests.length === 0) await settled(billing.charge(coffee, order))
       expect(await settled(billing.charge(coffee, order)), `${number} ${side}`).toMatchObject({ status: 'succeeded' })
-      expect(world.receiver.ledger.effects).toHaveLength(1)
-      expectIdenticalRequests(world.receiver)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
+      expectIdenticalRequests(world.fakeApi)
     }
   })
 })
@@ -367,8 +367,8 @@ test('sends nothing while the journal cannot be written', async () => {
       cause: expect.anything(),
     })
   }
-  await pass(600_000)
-  expect(world.receiver.ledger.requests).toHaveLength(0)
+  await advanceTime(600_000)
+  expect(world.fakeApi.ledger.requests).toHaveLength(0)
 })
 
 test('wraps any error from a custom journal in JournalUnavailableError, with its cause', async () => {
@@ -377,14 +377,14 @@ test('wraps any error from a custom journal in JournalUnavailableError, with its
       if (call.method === 'insert') throw cause as Error
       return await run()
     })
-    const { billing, receiver, events } = setUp({ journal })
+    const { billing, fakeApi, events } = setUp({ journal })
     const error: unknown = await settled(billing.charge(coffee, order)).catch((thrown: unknown) => thrown)
     expect(error).toBeInstanceOf(JournalUnavailableError)
     expect(error).toMatchObject({ fault: 'unavailable', cause, sentByThisCall: false })
     expect(events).toContainEqual(
       expect.objectContaining({ type: 'storage-fault', step: 'begin', fault: 'unavailable' }),
     )
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   }
 })
 
@@ -401,8 +401,8 @@ test('returns a receipt that could not be stored, emits an event, and resends on
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', delivery: 'continues' })
   isFailing = false
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(world.receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(world.receiver)
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(world.fakeApi)
 })
 
 test('does not hang if the journal loses the entry while its request is in flight', async () => {
@@ -422,7 +422,7 @@ test('does not hang if the journal loses the entry while its request is in fligh
     {
       fetch: async (input, init) => {
         isWiped = true
-        return await world.receiver.fetch(input, init)
+        return await world.fakeApi.fetch(input, init)
       },
     },
   )
@@ -444,11 +444,11 @@ test('stops sending and reports it if the journal loses the entry between attemp
   })
   const { billing } = startCrashableClient({ ...world, journal: wiped })
   const asked = billing.charge(coffee, order).catch((error: unknown) => error)
-  await quiet()
+  await flushPending()
   isWiped = true
   const error: unknown = await settled(asked)
   expect(error).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
-  expect(world.receiver.ledger.requests).toHaveLength(1)
+  expect(world.fakeApi.ledger.requests).toHaveLength(1)
   expect(calls).toBeLessThan(100)
 })
 
@@ -458,7 +458,7 @@ test('stores no credentials in the journal', async () => {
   })
   await settled(billing.charge(coffee, order))
   expect(JSON.stringify(await journal.list({}, 10))).not.toMatch(/secret/)
-  expect(JSON.stringify(await viewsOf(billing))).not.toMatch(/secret/)
+  expect(JSON.stringify(await listAllEntries(billing))).not.toMatch(/secret/)
 })
 
 function failingJournal(

@@ -3,7 +3,7 @@ import { createBillingClient, InvalidInputError, unwrap } from 'billonce'
 import type { Credentials, CredentialsOption, CredentialsRequest } from 'billonce'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, pass, SCOPE, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
 
 virtualTime()
@@ -25,7 +25,7 @@ test('requests credentials once per attempt, passing the scope, attempt number a
       asked.push(request)
       return bearer('t')
     },
-    { receiver: { faults: [status(503, { attempt: 1 }), loseResponse({ attempt: 2 })] } },
+    { fakeApi: { faults: [status(503, { attempt: 1 }), loseResponse({ attempt: 2 })] } },
   )
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
   expect(asked).toEqual([
@@ -37,13 +37,13 @@ test('requests credentials once per attempt, passing the scope, attempt number a
 
 test('requests slow async credentials only once per attempt', async () => {
   let asked = 0
-  const { billing, receiver } = withCredentials(async () => {
+  const { billing, fakeApi } = withCredentials(async () => {
     asked += 1
     await new Promise((resolve) => setTimeout(resolve, 200))
     return bearer('t')
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 1 })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
   expect(asked).toBe(1)
 })
 
@@ -73,14 +73,14 @@ test('stores the entry and its first attempt in one write if credentials are syn
 })
 
 test('stores the entry as pending while slow credentials are loading', async () => {
-  const { billing, events, receiver } = withCredentials(async () => {
+  const { billing, events, fakeApi } = withCredentials(async () => {
     await new Promise((resolve) => setTimeout(resolve, 5000))
     return bearer('t')
   })
   const asked = billing.charge(coffee, order)
-  await pass(1000)
-  expect(await viewsOf(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 0 }])
-  expect(receiver.ledger.requests).toHaveLength(0)
+  await advanceTime(1000)
+  expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 0 }])
+  expect(fakeApi.ledger.requests).toHaveLength(0)
   expect(await settled(asked)).toMatchObject({ status: 'succeeded' })
   expect(events.filter((event) => event.type === 'state').map((event) => event.to)).toEqual([
     'pending',
@@ -91,15 +91,15 @@ test('stores the entry as pending while slow credentials are loading', async () 
 
 test('sends nothing and keeps the entry waiting if the credentials belong to another scope', async () => {
   let scope = 'org_666/live'
-  const { billing, receiver, events } = withCredentials(() => ({ scope, headers: { authorization: 'Bearer other' } }))
+  const { billing, fakeApi, events } = withCredentials(() => ({ scope, headers: { authorization: 'Bearer other' } }))
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'deferred',
     reason: 'other-login',
     attempts: 0,
   })
   expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'other-login' }))
-  await pass(600_000)
-  expect(receiver.ledger.requests).toHaveLength(0)
+  await advanceTime(600_000)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
   scope = SCOPE
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
 })
@@ -140,7 +140,7 @@ const broken: [string, CredentialsOption, string][] = [
 ]
 
 test.each(broken)('sends nothing and defers with the cause, given credentials that %s', async (_, credentials, why) => {
-  const { billing, receiver, events } = withCredentials(credentials)
+  const { billing, fakeApi, events } = withCredentials(credentials)
   const began = performance.now()
   const outcome = await settled(billing.charge(coffee, order))
   const hint = expect.stringContaining(why) as string
@@ -148,18 +148,18 @@ test.each(broken)('sends nothing and defers with the cause, given credentials th
   expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'no-credentials', hint }))
   expect(() => unwrap(outcome)).toThrow(why)
   expect(performance.now() - began).toBeLessThan(10_100)
-  expect(receiver.ledger.requests).toHaveLength(0)
-  expect(JSON.stringify([outcome, events, await viewsOf(billing)])).not.toContain('secret-token')
+  expect(fakeApi.ledger.requests).toHaveLength(0)
+  expect(JSON.stringify([outcome, events, await listAllEntries(billing)])).not.toContain('secret-token')
 })
 
 test('reports unknown and keeps delivering if credentials fail after an ambiguous attempt', async () => {
   let isLoggedIn = true
-  const { billing, receiver } = withCredentials(
+  const { billing, fakeApi } = withCredentials(
     () => {
       if (!isLoggedIn) throw new Error('logged out')
       return bearer('t')
     },
-    { receiver: { faults: [loseResponse({ attempt: 1 })] } },
+    { fakeApi: { faults: [loseResponse({ attempt: 1 })] } },
   )
   billing.subscribe((event) => {
     if (event.type === 'attempt-began') isLoggedIn = false
@@ -173,36 +173,36 @@ test('reports unknown and keeps delivering if credentials fail after an ambiguou
   })
   isLoggedIn = true
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('polls for missing credentials with growing delays, and sends once they arrive', async () => {
   let asked = 0
   let isLoggedIn = false
-  const { billing, receiver } = withCredentials(() => {
+  const { billing, fakeApi } = withCredentials(() => {
     asked += 1
     if (!isLoggedIn) throw new Error('logged out')
     return bearer('t')
   })
   const stop = billing.start()
   await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true }))
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   // An hour without credentials must not cause constant polling.
   expect(asked).toBeLessThanOrEqual(200)
   isLoggedIn = true
-  await pass(600_000)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  await advanceTime(600_000)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   stop()
 })
 
 test('after a 401, the next call requests a new token and passes the previous status', async () => {
   const asked: CredentialsRequest[] = []
-  const { billing, receiver } = withCredentials(
+  const { billing, fakeApi } = withCredentials(
     (request) => {
       asked.push(request)
       return bearer(request.previousStatus === 401 ? 'fresh' : 'stale')
     },
-    { receiver: { accounts: { fresh: 'account-1' } } },
+    { fakeApi: { accounts: { fresh: 'account-1' } } },
   )
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'deferred',
@@ -211,28 +211,28 @@ test('after a 401, the next call requests a new token and passes the previous st
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
   expect(asked.at(-1)).toEqual({ scope: SCOPE, attempt: 2, previousStatus: 401 })
-  expectIdenticalRequests(receiver)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('retries a 401 with a new token if configured to', async () => {
   const { billing } = withCredentials((request) => bearer(request.previousStatus === 401 ? 'fresh' : 'stale'), {
     client: { retry: { alsoStatuses: [401] } },
-    receiver: { accounts: { fresh: 'account-1' } },
+    fakeApi: { accounts: { fresh: 'account-1' } },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
 })
 
 test('allows different trace headers on each attempt, and stores none of them', async () => {
   let number = 0
-  const { billing, receiver, journal } = withCredentials(
+  const { billing, fakeApi, journal } = withCredentials(
     () => ({
       scope: SCOPE,
       headers: { Traceparent: `00-trace-${(number += 1)}`, authorization: 'Bearer secret-token' },
     }),
-    { receiver: { faults: [status(503, { attempt: 1 })] } },
+    { fakeApi: { faults: [status(503, { attempt: 1 })] } },
   )
   await settled(billing.charge(coffee, order))
-  const traces = receiver.ledger.requests.map((request) => request.headers['traceparent'])
+  const traces = fakeApi.ledger.requests.map((request) => request.headers['traceparent'])
   expect(new Set(traces).size).toBe(2)
   const stored = JSON.stringify(await journal.list({}, 10))
   expect(stored).not.toContain('secret-token')
@@ -241,29 +241,29 @@ test('allows different trace headers on each attempt, and stores none of them', 
 
 test("keeps the entry's scope even if the caller mutates an object during delivery", async () => {
   const headers = { authorization: 'Bearer one' }
-  const { billing, receiver } = withCredentials(() => ({ scope: SCOPE, headers }), {
-    receiver: { faults: [status(503, { attempt: 1 })] },
+  const { billing, fakeApi } = withCredentials(() => ({ scope: SCOPE, headers }), {
+    fakeApi: { faults: [status(503, { attempt: 1 })] },
   })
   const asked = billing.charge(coffee, order)
-  await pass(0)
+  await advanceTime(0)
   headers.authorization = 'Bearer two'
   expect(await settled(asked)).toMatchObject({ status: 'succeeded' })
-  expect(new Set(receiver.ledger.requests.map((request) => request.account)).size).toBe(2)
+  expect(new Set(fakeApi.ledger.requests.map((request) => request.account)).size).toBe(2)
 })
 
 test('accepts fixed headers as credentials', async () => {
-  const { billing, receiver } = setUp({ client: { credentials: { Authorization: 'Bearer sk_1' } } })
+  const { billing, fakeApi } = setUp({ client: { credentials: { Authorization: 'Bearer sk_1' } } })
   await settled(billing.charge(coffee, order))
-  expect(receiver.ledger.requests[0]?.headers).toMatchObject({ authorization: '[withheld]' })
-  expect(receiver.ledger.requests[0]?.account).not.toBe('anonymous')
+  expect(fakeApi.ledger.requests[0]?.headers).toMatchObject({ authorization: '[withheld]' })
+  expect(fakeApi.ledger.requests[0]?.account).not.toBe('anonymous')
 })
 
 test('strips a trailing line break from a token, whether fixed or returned by a function', async () => {
   const token = '\uFEFF Bearer sk_1\r\n'
   for (const credentials of [{ authorization: token }, () => ({ scope: SCOPE, headers: { authorization: token } })]) {
-    const { billing, receiver } = setUp({ client: { credentials }, receiver: { accounts: { sk_1: 'account-1' } } })
+    const { billing, fakeApi } = setUp({ client: { credentials }, fakeApi: { accounts: { sk_1: 'account-1' } } })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toMatchObject([{ account: 'account-1' }])
+    expect(fakeApi.ledger.effects).toMatchObject([{ account: 'account-1' }])
   }
 })
 
@@ -282,15 +282,15 @@ test("rejects credentials that set the dialect's own idempotency header", async 
   const { standard } = await import('billonce')
   const dialect = { ...standard(), keyHeader: (key: string) => ({ name: 'X-Request-Token', value: key }) }
   const keyOf = ({ headers }: { headers: Headers }): string | undefined => headers.get('x-request-token') ?? undefined
-  const { billing, receiver } = withCredentials(() => ({ scope: SCOPE, headers: { 'x-request-token': 'mine' } }), {
+  const { billing, fakeApi } = withCredentials(() => ({ scope: SCOPE, headers: { 'x-request-token': 'mine' } }), {
     client: { dialect },
-    receiver: { keyOf },
+    fakeApi: { keyOf },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'no-credentials' })
-  const right = setUp({ client: { dialect }, receiver: { keyOf } })
+  const right = setUp({ client: { dialect }, fakeApi: { keyOf } })
   const outcome = await settled(right.billing.charge(coffee, order))
   expect(outcome.status).toBe('succeeded')
-  expect(right.receiver.ledger.requests).toMatchObject([{ key: outcome.key }])
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(right.fakeApi.ledger.requests).toMatchObject([{ key: outcome.key }])
+  expect(fakeApi.ledger.requests).toHaveLength(0)
   vi.restoreAllMocks()
 })

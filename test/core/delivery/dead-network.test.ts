@@ -7,7 +7,7 @@ import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 beforeEach(() => {
@@ -38,12 +38,12 @@ const PORTALS: Record<string, Network> = {
 }
 
 function setUpDevice(network: Network, options: Partial<BillingClientOptions> = {}) {
-  const receiver = createFakeApi({ requiresKey: false })
+  const fakeApi = createFakeApi({ requiresKey: false })
   const journal = memoryJournal()
   const device = {
     network,
-    working: receiver.fetch as Network,
-    ledger: receiver.ledger,
+    working: fakeApi.fetch as Network,
+    ledger: fakeApi.ledger,
     requests: [] as RequestInit[],
     fetch: (async (input, init = {}) => {
       device.requests.push(init)
@@ -64,12 +64,12 @@ function setUpDevice(network: Network, options: Partial<BillingClientOptions> = 
       const billing = device.launch()
       billing.start()
       await record(billing, writes)
-      await pass(forMs)
+      await advanceTime(forMs)
       await settled(billing.close())
     },
     async countStates(): Promise<Record<string, number>> {
       const counts: Record<string, number> = {}
-      for (const { state } of await viewsOf(device.launch())) counts[state] = (counts[state] ?? 0) + 1
+      for (const { state } of await listAllEntries(device.launch())) counts[state] = (counts[state] ?? 0) + 1
       return counts
     },
   }
@@ -86,7 +86,7 @@ test('delivers every write after a week offline', async () => {
   const device = setUpDevice(failing)
   vi.stubGlobal('navigator', { onLine: false })
   await device.use(10)
-  await pass(7 * DAY_MS)
+  await advanceTime(7 * DAY_MS)
   vi.stubGlobal('navigator', { onLine: true })
   device.network = device.working
   await device.use(0)
@@ -98,7 +98,7 @@ test.each([408, 504])('sends nothing offline although a service worker responds 
   const device = setUpDevice(async () => new Response(null, { status }))
   vi.stubGlobal('navigator', { onLine: false })
   await device.use(3)
-  await pass(7 * DAY_MS)
+  await advanceTime(7 * DAY_MS)
   vi.stubGlobal('navigator', { onLine: true })
   device.network = device.working
   await device.use(0)
@@ -111,7 +111,7 @@ test.each(casesOfRun(Object.entries(DEAD_NETWORKS)))(
     const device = setUpDevice(network)
     for (let day = 0; day <= 7; day += 1) {
       await device.use(2)
-      await pass(DAY_MS)
+      await advanceTime(DAY_MS)
     }
     expect(await device.countStates()).toEqual({ unknown: 1, pending: 15 })
     device.network = device.working
@@ -130,7 +130,7 @@ describe.each([
     for (let launch = 0; launch < 4 * 4; launch += 1) {
       await device.use(1, 20_000)
       await settled(device.launch().resume())
-      await pass(DAY_MS / 4)
+      await advanceTime(DAY_MS / 4)
     }
     const { pending = 0 } = await device.countStates()
     // These writes get no response at all, so the first response to a probe is worth a test write.
@@ -179,10 +179,10 @@ test.each([
       const meter = n === 10 ? 'visits' : 'photos'
       await billing.recordUsage({ meter, quantity: 1 }, { operationId: `${launch}-${n}`, background: true })
     }
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(device.ledger.effects).toHaveLength(launch)
     await settled(billing.close())
-    await pass(8 * HOUR_MS)
+    await advanceTime(8 * HOUR_MS)
   }
 })
 
@@ -192,7 +192,7 @@ test.each(casesOfRun(Object.entries(DEAD_NETWORKS)))(
     const device = setUpDevice(network)
     for (let launch = 0; launch < 10; launch += 1) {
       await device.use(1, 45_000)
-      await pass(HOUR_MS)
+      await advanceTime(HOUR_MS)
     }
     expect(await device.countStates()).toEqual({ sending: 1, pending: 9 })
   },
@@ -216,7 +216,7 @@ describe.each(['device', 'server'])('on a %s, a write that always hangs', { tags
       const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
       await record(queuing, 3)
       await settled(queuing.close())
-      await pass(10 * MINUTE_MS)
+      await advanceTime(10 * MINUTE_MS)
       await settled(device.launch().resume(limit))
       expect(device.ledger.effects).toHaveLength(3)
     },
@@ -229,13 +229,13 @@ describe('held charges without a key, after a portal page', () => {
     const billing = device.launch()
     billing.start()
     for (const operationId of ['a', 'b', 'c', 'd']) await billing.charge(coffee, { operationId, background: true })
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     return { device, billing }
   }
 
   test('end as never sent while the portal is there, except for one test write', async () => {
     const { device, billing } = await setUpHeld()
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await device.countStates()).toEqual({ unknown: 2, canceled: 2 })
     await settled(billing.close())
   })
@@ -249,7 +249,7 @@ describe('held charges without a key, after a portal page', () => {
   ])('are made if the portal is gone, although the server %s', async (_name, probed) => {
     const { device, billing } = await setUpHeld()
     device.network = (input, init) => (init.method === 'POST' ? device.working : probed)(input, init)
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 3 })
     await settled(billing.close())
   })
@@ -261,7 +261,7 @@ describe('held charges that are about to expire', () => {
     const billing = device.launch()
     billing.start()
     for (const operationId of ['a', 'b', 'c', 'd']) await billing.charge(coffee, { operationId, background: true })
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(await device.countStates()).toEqual({ unknown: 1, pending: 3 })
     return { device, billing }
   }
@@ -269,14 +269,14 @@ describe('held charges that are about to expire', () => {
   test('all follow if the server responds to one, although it blocks probes', async () => {
     const { device, billing } = await setUpHeld()
     device.network = (input, init) => (init.method === 'POST' ? device.working : failing)(input, init)
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 3 })
     await settled(billing.close())
   })
 
   test('end as never sent if that one fails too', async () => {
     const { device, billing } = await setUpHeld()
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(await device.countStates()).toEqual({ unknown: 2, canceled: 2 })
     await settled(billing.close())
   })
@@ -291,10 +291,10 @@ test(
     billing.start()
     for (let day = 0; day < 7; day += 1) {
       await record(billing, 1)
-      await pass(DAY_MS)
+      await advanceTime(DAY_MS)
     }
     device.network = device.working
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 6 })
     await settled(billing.close())
   },
@@ -303,9 +303,9 @@ test(
 test('an attempt that hung until the app was killed counts as a network failure', async () => {
   const device = setUpDevice(DEAD_NETWORKS['never responds']!)
   await record(device.launch(), 1)
-  await pass(1000)
+  await advanceTime(1000)
   vi.clearAllTimers()
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   await device.use(3)
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 3 })
 })
@@ -315,11 +315,11 @@ test('a tab holds back its writes after a network failure in another tab', async
   device.network = device.working
   const tab = device.launch()
   await record(tab, 1)
-  await pass(MINUTE_MS)
+  await advanceTime(MINUTE_MS)
   device.network = failing
   await device.use(1)
   await record(tab, 1)
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   expect(await device.countStates()).toEqual({ succeeded: 1, sending: 1, pending: 1 })
   await settled(tab.close())
 })
@@ -342,7 +342,7 @@ test('resume() sends no further write after the first failure', async () => {
   vi.stubGlobal('navigator', { onLine: true })
   for (let day = 0; day <= 7; day += 1) {
     await settled(device.launch({ concurrency: 2 }).resume())
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
   }
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 19 })
   device.network = device.working
@@ -352,7 +352,7 @@ test('resume() sends no further write after the first failure', async () => {
 test('the service worker sends no write after the page has failed, and asks for another sync', async () => {
   const device = setUpDevice(failing)
   await device.use(5)
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   const worker = new EventTarget()
   vi.stubGlobal('addEventListener', worker.addEventListener.bind(worker))
   vi.stubGlobal('removeEventListener', worker.removeEventListener.bind(worker))
@@ -373,7 +373,7 @@ test('the service worker sends no write after the page has failed, and asks for 
 test('no batch is sent after the first failure', async () => {
   const device = setUpDevice(failing)
   await device.use(6)
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   const billing = device.launch({ fetch: fetchInBatches(standardBatches(), { fetch: device.fetch }) })
   expect(await settled(billing.resume())).toMatchObject({ waiting: 5 })
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 5 })
@@ -394,7 +394,7 @@ describe('a server that blocks connectivity checks', { tags: 'full' }, () => {
   async function setUpAfterOutage(outageMs: number, allowed: readonly string[]) {
     const device = setUpDevice(failing)
     await device.use(3)
-    await pass(outageMs)
+    await advanceTime(outageMs)
     device.network = (input, init) => (allowed.includes(init.method!) ? device.working : failing)(input, init)
     return device
   }
@@ -425,7 +425,7 @@ describe('a server that blocks connectivity checks', { tags: 'full' }, () => {
       credentials: ({ scope }) => new Promise((resolve) => setTimeout(resolve, 50, { scope, headers: {} })),
     })
     expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 2 })
   })
 
@@ -436,7 +436,7 @@ describe('a server that blocks connectivity checks', { tags: 'full' }, () => {
     await settled(device.launch().recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
     await device.use(3)
     for (const billed of [0, 3]) {
-      await pass(6 * DAY_MS)
+      await advanceTime(6 * DAY_MS)
       await device.use(0, 10 * MINUTE_MS)
       expect(device.ledger.effects).toHaveLength(billed)
     }
@@ -474,7 +474,7 @@ describe('a backend worker', () => {
     for (const sending of [1, 2, 3]) {
       await settled(device.launch().resume())
       expect(await device.countStates()).toEqual({ sending, pending: 11 - sending })
-      await pass(5 * MINUTE_MS)
+      await advanceTime(5 * MINUTE_MS)
     }
     device.network = device.working
     expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 11 })
@@ -487,7 +487,7 @@ describe('a backend worker', () => {
     const billing = device.launch()
     await settled(billing.recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
     await billing.charge(coffee, { operationId: 'order-1', background: true })
-    await pass(5000)
+    await advanceTime(5000)
     expect(device.ledger.effects).toHaveLength(1)
     await settled(billing.close())
   })
@@ -532,7 +532,7 @@ describe('a backend worker', () => {
       for (let run = 0; run < 6; run += 1) {
         if (run === 4) device.network = device.working
         if (way === 'resume') await settled(billing.resume())
-        await pass(30 * MINUTE_MS)
+        await advanceTime(30 * MINUTE_MS)
       }
       expect(await device.countStates()).toEqual({ succeeded: 201 })
       await settled(billing.close())
@@ -557,7 +557,7 @@ describe('a backend worker', () => {
     test('loses one write a pass during an outage, also in new processes', async () => {
       const device = await setUpQueue(failing, 8)
       for (let run = 1; run <= 3; run += 1) {
-        await pass(5 * MINUTE_MS)
+        await advanceTime(5 * MINUTE_MS)
         await settled(device.launch().resume())
         expect(await device.countStates()).toMatchObject({ unknown: run })
       }
@@ -571,7 +571,7 @@ describe('a backend worker', () => {
     const device = setUpDevice(failing)
     // The first write fails, and the second is the test.
     await device.use(4)
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     device.network = device.working
     device.requests.length = 0
     await settled(device.launch().resume())
@@ -584,10 +584,10 @@ describe('a backend worker', () => {
       const device = setUpDevice(failing, { names })
       const billing = device.launch()
       await record(billing, 20)
-      await pass(5000)
+      await advanceTime(5000)
       device.network = device.working
       let ms = 0
-      for (; device.ledger.effects.length < 20 && ms < HOUR_MS; ms += 500) await pass(500)
+      for (; device.ledger.effects.length < 20 && ms < HOUR_MS; ms += 500) await advanceTime(500)
       await settled(billing.close())
       return ms
     }
@@ -599,11 +599,11 @@ test('wakeClients() wakes a call that is waiting for the network', async () => {
   const device = setUpDevice(failing)
   vi.stubGlobal('navigator', { onLine: false })
   const call = device.launch().charge(coffee, { operationId: 'order-1' })
-  await pass(100)
+  await advanceTime(100)
   vi.stubGlobal('navigator', { onLine: true })
   device.network = device.working
   wakeClients()
-  await pass(10)
+  await advanceTime(10)
   expect(device.ledger.effects).toHaveLength(1)
   await call
 })
@@ -613,10 +613,10 @@ test('wakeClients() ends the backoff of background delivery', { tags: 'full' }, 
   const billing = device.launch()
   billing.start()
   await record(billing, 2)
-  await pass(2 * HOUR_MS)
+  await advanceTime(2 * HOUR_MS)
   device.network = device.working
   wakeClients()
-  await pass(2000)
+  await advanceTime(2000)
   expect(device.ledger.effects).not.toHaveLength(0)
   await settled(billing.close())
 })

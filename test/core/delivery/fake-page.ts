@@ -1,7 +1,7 @@
 /** A fake page that tests can hide, show and take offline. It counts its event listeners. */
 import { setMaxListeners } from 'node:events'
 import { vi } from 'vitest'
-import { pass } from '../../support/world.ts'
+import { advanceTime } from '../../support/world.ts'
 
 type PageEvent = 'online' | 'pageshow' | 'resume' | 'visibilitychange'
 const OF_DOCUMENT: readonly PageEvent[] = ['resume', 'visibilitychange']
@@ -25,7 +25,7 @@ export async function inPage(action: (page: Page) => Promise<void>): Promise<voi
     await action(aPage())
   } finally {
     // Keep the page until stopped deliveries have ended.
-    await pass(60_000)
+    await advanceTime(60_000)
     vi.unstubAllGlobals()
   }
 }

@@ -66,7 +66,7 @@ export interface Process {
 
 /** Creates a client that can crash between two steps, as if its process had been killed. */
 export function startCrashableClient(
-  of: { receiver: Receiver; journal: JournalStore },
+  of: { fakeApi: Receiver; journal: JournalStore },
   options: Partial<BillingClientOptions> = {},
   death?: CrashPoint,
 ): Process {
@@ -93,7 +93,7 @@ export function startCrashableClient(
     scope: SCOPE,
     credentials: { authorization: 'Bearer sk_test' },
     journal,
-    fetch: (input, init) => step('fetch', () => of.receiver.fetch(input, init)),
+    fetch: (input, init) => step('fetch', () => of.fakeApi.fetch(input, init)),
     ...options,
   })
   return {
@@ -109,8 +109,8 @@ export function startCrashableClient(
 export const MAX_LEASE_MS = 150_000
 
 /** Asserts that all requests had the same key, path, content type and non-empty body. */
-export function expectIdenticalRequests(receiver: Receiver): void {
-  const { requests } = receiver.ledger
+export function expectIdenticalRequests(fakeApi: Receiver): void {
+  const { requests } = fakeApi.ledger
   expect(new Set(requests.map((request) => request.key)).size, 'one key').toBe(1)
   expect(new Set(requests.map((request) => request.body)).size, 'one body').toBe(1)
   expect(new Set(requests.map((request) => request.path)).size, 'one path').toBe(1)

@@ -9,7 +9,7 @@ import type { JsonObject } from '../../../src/core/model/json.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { OwnServer, toResponse } from '../../support/own-server.ts'
 import type { Canned } from '../../support/own-server.ts'
-import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -23,7 +23,7 @@ function setUpServer(journal = memoryJournal()) {
   /** Charges a new order, from a new client on the same journal. */
   const charge = (response: Canned, options: Partial<BillingClientOptions> = {}) => {
     server.success = response
-    return settled(world.another(options).charge(coffee, { operationId: `order-${++orders}` }))
+    return settled(world.anotherClient(options).charge(coffee, { operationId: `order-${++orders}` }))
   }
   return { ...world, server, charge }
 }
@@ -40,7 +40,7 @@ test.each<[Canned]>([[FOREIGN], [[201, { data: { id: 1 }, amount: 4.5 }]]])(
       receipt: { reply: response[1] },
     })
     billing.start()
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect([server.effects, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
     await settled(billing.close())
   },
@@ -77,7 +77,7 @@ test('finds a receipt behind a page of other entries, and remembers it only for 
   const { billing, charge } = setUpServer()
   const dialect = apiDialect({ name: 'own', key: 'none', writes: { charge: {} } })
   for (let count = 0; count < 100; count += 1) await charge(RECEIPT, { dialect })
-  await pass(1)
+  await advanceTime(1)
   await charge(RECEIPT)
   expect((await charge(FOREIGN)).attempts).toBe(2)
   expect((await settled(billing.consumeCredits({ amount: 1 }, { operationId: 'a' }))).attempts).toBe(1)
@@ -86,7 +86,7 @@ test('finds a receipt behind a page of other entries, and remembers it only for 
 test('counts a pruned receipt', async () => {
   const { billing, journal, charge } = setUpServer()
   await charge(RECEIPT)
-  await pass(40 * DAY_MS)
+  await advanceTime(40 * DAY_MS)
   await settled(prune(billing))
   expect((await journal.list({}, 1)).entries).toMatchObject([{ attempts: [] }])
   expect((await charge(FOREIGN)).attempts).toBe(2)
@@ -98,7 +98,7 @@ test('counts no receipt of another kind, endpoint or dialect, from an error, or 
   await settled(billing.consumeCredits({ amount: 1 }, { operationId: 'a' }))
   await charge(RECEIPT, { dialect: apiDialect({ name: 'own', key: 'none', writes: { charge: {} } }) })
   await recordEvidence(billing, await charge(FOREIGN), { source: 'webhook', found: 'applied', receipt: { id: 1 } })
-  await pass(40 * DAY_MS)
+  await advanceTime(40 * DAY_MS)
   await settled(prune(billing))
   await recordEvidence(billing, await charge(FOREIGN), { source: 'webhook', found: 'applied', receipt: { id: 2 } })
   await charge([409, { error: 'duplicate' }], { dialect: standard({ doneIfExists: ['charge'] }) })
@@ -112,7 +112,7 @@ test('searches a slow journal once a minute, and stops if the search fails', asy
     .mockImplementation(() => new Promise((resolve) => setTimeout(resolve, 500, { entries: [], unreadable: 0 })))
   const { charge } = setUpServer(store)
   for (const _ of [1, 2, 3]) await charge(FOREIGN)
-  await pass(MINUTE_MS)
+  await advanceTime(MINUTE_MS)
   list.mockRejectedValue(new Error('disk'))
   expect((await charge(FOREIGN)).attempts).toBe(1)
   expect(list).toHaveBeenCalledTimes(2)
@@ -122,7 +122,7 @@ test('a late response that is not understood does not contradict a success', asy
   const fetch = () => new Promise<Response>((resolve) => setTimeout(resolve, 1000, toResponse(FOREIGN)))
   const { billing } = setUp({ client: { fetch } })
   const calling = billing.charge(coffee, { operationId: 'a' })
-  await pass(10)
+  await advanceTime(10)
   await recordEvidence(
     billing,
     { kind: 'charge', operationId: 'a' },
@@ -185,7 +185,7 @@ describe('a plain no', () => {
       const outcome = await charge(response, options)
       const hint = expect.stringContaining(`${flag}: false`)
       expect(outcome).toMatchObject({ status: 'unknown', reason: 'receipt-differs', delivery: 'ended', hint })
-      await pass(HOUR_MS)
+      await advanceTime(HOUR_MS)
       await settled(billing.resume())
       const { entries } = await journal.list({ states: ['unknown'] }, 2)
       const mayBeOutage = Object(options.dialect).name !== 'own' && !('id' in Object(response[1]))

@@ -5,7 +5,7 @@
 import { standard } from 'billonce'
 import { createFakeApi, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -14,19 +14,19 @@ const declined = status(402, { request: 1, body: { error: { code: 'card_declined
 
 /** The client times out on the first request, which still reaches the server after this delay. */
 function withLateFirst(lateMs: number) {
-  const receiver = createFakeApi({ keepsRejections: false, faults: [declined] })
+  const fakeApi = createFakeApi({ keepsRejections: false, faults: [declined] })
   let count = 0
   const lateFetch = ((input: Request | URL | string, init?: RequestInit) => {
     count += 1
-    if (count > 1) return receiver.fetch(input, init)
-    setTimeout(() => void receiver.fetch(input, { ...init, signal: null }), lateMs)
+    if (count > 1) return fakeApi.fetch(input, init)
+    setTimeout(() => void fakeApi.fetch(input, { ...init, signal: null }), lateMs)
     return new Promise<Response>(() => {})
   }) as typeof fetch
-  return { receiver, lateFetch }
+  return { fakeApi, lateFetch }
 }
 
 test('treats a rejection as inconclusive if the server does not cache it and an earlier attempt is in flight', async () => {
-  const { receiver, lateFetch } = withLateFirst(90_000)
+  const { fakeApi, lateFetch } = withLateFirst(90_000)
   const { billing } = setUp({ client: { fetch: lateFetch, dialect: standard({ keepsRejections: false }) } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven' })
@@ -34,19 +34,19 @@ test('treats a rejection as inconclusive if the server does not cache it and an 
     reason: 'earlier-revision-open',
   })
   // No retry until the late request must have arrived, because the server would treat each one as a new charge.
-  const { length } = receiver.ledger.requests
+  const { length } = fakeApi.ledger.requests
   await settled(billing.resume({ deadlineMs: 1000 }))
-  expect(receiver.ledger.requests).toHaveLength(length)
-  await pass(150_000)
+  expect(fakeApi.ledger.requests).toHaveLength(length)
+  await advanceTime(150_000)
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('treats an uncached rejection as final once no earlier attempt can still arrive', async () => {
-  const { receiver, lateFetch } = withLateFirst(1e9)
+  const { fakeApi, lateFetch } = withLateFirst(1e9)
   const { billing } = setUp({ client: { fetch: lateFetch, dialect: standard({ keepsRejections: false }) } })
   await settled(billing.charge(coffee, order))
-  await pass(150_000)
-  receiver.faults.add(status(402, { body: { error: { code: 'card_declined' } } }))
+  await advanceTime(150_000)
+  fakeApi.faults.add(status(402, { body: { error: { code: 'card_declined' } } }))
   expect(await settled(billing.resume())).toMatchObject({ total: 1, rejected: 1 })
 })

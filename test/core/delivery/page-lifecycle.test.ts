@@ -7,7 +7,7 @@ import type { BillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
-import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from './fake-page.ts'
 import { expectIdenticalRequests, interceptJournal } from './fault-injection.ts'
@@ -22,7 +22,7 @@ const lockless = (journal: JournalStore): JournalStore =>
   interceptJournal(journal, async (call, run) => (call.method === 'isGone' ? true : await run()))
 
 /** Another tab, which ignores the frozen tab's lease. */
-const otherTab = ({ another, journal }: World): BillingClient => another({ journal: lockless(journal) })
+const otherTab = ({ anotherClient, journal }: World): BillingClient => anotherClient({ journal: lockless(journal) })
 
 /** Freezes a tab between storing its attempt and sending the request, while `meanwhile` runs. */
 function frozenTab(world: World, meanwhile: () => Promise<void>): { tab: BillingClient; requests: () => number } {
@@ -37,11 +37,11 @@ function frozenTab(world: World, meanwhile: () => Promise<void>): { tab: Billing
     }
     return result
   })
-  const tab = world.another({
+  const tab = world.anotherClient({
     journal,
     fetch: (input, init) => {
       requests += 1
-      return world.receiver.fetch(input, init)
+      return world.fakeApi.fetch(input, init)
     },
   })
   return { tab, requests: () => requests }
@@ -56,8 +56,8 @@ describe('a frozen tab that resumes with stale state', () => {
     })
     expect(await settled(tab.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(requests()).toBe(0)
-    expect(world.receiver.ledger.requests).toHaveLength(1)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('does not resend a charge that was declined and then paid with another card', async () => {
@@ -71,7 +71,7 @@ describe('a frozen tab that resumes with stale state', () => {
     })
     await settled(tab.charge(declined, order))
     expect(requests()).toBe(0)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expect(await settled(tab.find({ kind: 'charge', ...order }) as Promise<unknown>)).toMatchObject({
       status: 'succeeded',
       revision: 2,
@@ -116,8 +116,8 @@ describe('a frozen tab that resumes with stale state', () => {
     expect(told[0]).toBe('not-sent')
     await settled(tab.resume())
     expect(requests()).toBe(1)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expect(await viewsOf(tab)).toMatchObject([{ state: 'succeeded', attemptsBegun: 2 }])
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expect(await listAllEntries(tab)).toMatchObject([{ state: 'succeeded', attemptsBegun: 2 }])
   })
 
   test("may repeat another tab's request after a short freeze, but with the same key and one charge", async () => {
@@ -127,32 +127,32 @@ describe('a frozen tab that resumes with stale state', () => {
       vi.setSystemTime(Date.now() + 5000)
     })
     expect(await settled(tab.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   })
 
   test('sends nothing if the entry was settled while it was frozen between attempts', async () => {
-    const world = setUp({ receiver: { faults: [status(503, { attempt: 1 })] } })
-    const asked = world.another({ retry: { baseDelayMs: 20_000 } }).charge(coffee, order)
-    await quiet()
-    expect(world.receiver.ledger.requests).toHaveLength(1)
+    const world = setUp({ fakeApi: { faults: [status(503, { attempt: 1 })] } })
+    const asked = world.anotherClient({ retry: { baseDelayMs: 20_000 } }).charge(coffee, order)
+    await flushPending()
+    expect(world.fakeApi.ledger.requests).toHaveLength(1)
     expect(await settled(otherTab(world).resume())).toMatchObject({ succeeded: 1 })
     expect(await settled(asked)).toMatchObject({ status: 'succeeded' })
-    expect(world.receiver.ledger.requests).toHaveLength(2)
-    expect(world.receiver.ledger.effects).toHaveLength(1)
+    expect(world.fakeApi.ledger.requests).toHaveLength(2)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
 describe('a request killed by the operating system', () => {
   /** An entry that has failed so often that its next backoff may last minutes. */
   async function leaveTriedOften(world: World): Promise<void> {
-    world.receiver.faults.add(status(503, { times: 12 }))
+    world.fakeApi.faults.add(status(503, { times: 12 }))
     for (let pass = 1; pass <= 12; pass += 1) {
-      const often = world.another({ retry: { maxAttempts: 1 } })
+      const often = world.anotherClient({ retry: { maxAttempts: 1 } })
       if (pass === 1) await settled(often.charge(coffee, order))
       else await settled(often.resume())
     }
-    expect(await viewsOf(world.billing)).toMatchObject([{ state: 'sending', attemptsBegun: 12 }])
+    expect(await listAllEntries(world.billing)).toMatchObject([{ state: 'sending', attemptsBegun: 12 }])
   }
 
   test.each(['visibilitychange', 'pageshow', 'resume'] as const)(
@@ -163,30 +163,30 @@ describe('a request killed by the operating system', () => {
         await leaveTriedOften(world)
         let kill = (): void => {}
         let fetches = 0
-        const tab = world.another({
+        const tab = world.anotherClient({
           fetch: async (input, init) => {
             fetches += 1
-            if (fetches > 1) return await world.receiver.fetch(input, init)
-            await world.receiver.fetch(input, init)
+            if (fetches > 1) return await world.fakeApi.fetch(input, init)
+            await world.fakeApi.fetch(input, init)
             return await new Promise<never>((_, reject) => {
               kill = () => reject(new TypeError('Load failed'))
             })
           },
         })
         const stop = tab.start()
-        await pass(100)
+        await advanceTime(100)
         page.visible(false)
         page.fire('visibilitychange')
-        await pass(20_000)
+        await advanceTime(20_000)
         page.visible(true)
         page.fire(event)
-        await pass(50)
+        await advanceTime(50)
         kill()
-        await pass(2500)
+        await advanceTime(2500)
         expect(fetches).toBe(2)
-        expect(await viewsOf(tab)).toMatchObject([{ state: 'succeeded', attemptsBegun: 14 }])
-        expect(world.receiver.ledger.effects).toHaveLength(1)
-        expectIdenticalRequests(world.receiver)
+        expect(await listAllEntries(tab)).toMatchObject([{ state: 'succeeded', attemptsBegun: 14 }])
+        expect(world.fakeApi.ledger.effects).toHaveLength(1)
+        expectIdenticalRequests(world.fakeApi)
         stop()
       })
     },
@@ -214,14 +214,14 @@ describe('keepalive', () => {
   })
 
   /** A client in a page, and the `keepalive` flag of each request that it sends. */
-  function watched(receiver: Parameters<typeof setUp>[0] = {}) {
-    const world = setUp(receiver)
+  function watched(fakeApi: Parameters<typeof setUp>[0] = {}) {
+    const world = setUp(fakeApi)
     const outliving: boolean[] = []
-    const billing = world.another({
+    const billing = world.anotherClient({
       retry: { baseDelayMs: 1 },
       fetch: (input, init) => {
         outliving.push(init?.keepalive === true)
-        return world.receiver.fetch(input, init)
+        return world.fakeApi.fetch(input, init)
       },
     })
     return { ...world, billing, outliving }
@@ -250,7 +250,7 @@ describe('keepalive', () => {
 
   test("is not set while requests in flight use half of the browser's keepalive quota", async () => {
     await inPage(async () => {
-      const { billing, outliving } = watched({ receiver: { latencyMs: 100 } })
+      const { billing, outliving } = watched({ fakeApi: { latencyMs: 100 } })
       const many = Array.from({ length: 8 }, (_, index) =>
         billing.recordUsage(usage(5000), { operationId: `trip-${index}` }),
       )
@@ -263,44 +263,44 @@ describe('keepalive', () => {
 
   test('is not set after a lost connection, since another script may have used up the quota', async () => {
     await inPage(async () => {
-      const world = setUp({ receiver: { faults: [status(503, { request: 1 })] } })
+      const world = setUp({ fakeApi: { faults: [status(503, { request: 1 })] } })
       const outliving: boolean[] = []
-      const billing = world.another({
+      const billing = world.anotherClient({
         retry: { baseDelayMs: 1 },
         fetch: async (input, init) => {
           const keepalive = init?.keepalive === true
           outliving.push(keepalive)
           if (keepalive && outliving.length === 1) throw new TypeError('Failed to fetch')
-          return await world.receiver.fetch(input, init)
+          return await world.fakeApi.fetch(input, init)
         },
       })
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
       expect(outliving).toEqual([true, false, true])
-      expect(world.receiver.ledger.effects).toHaveLength(1)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
     })
   })
 
   test('a restored page retries an unanswered request soon, without waiting for the timeout', async () => {
     await inPage(async (page) => {
-      const { another, receiver } = setUp()
+      const { anotherClient, fakeApi } = setUp()
       let fetches = 0
-      const billing = another({
+      const billing = anotherClient({
         fetch: async (input, init) => {
           fetches += 1
-          const reply = await receiver.fetch(input, init)
+          const reply = await fakeApi.fetch(input, init)
           return fetches === 1 ? await new Promise<never>(() => {}) : reply
         },
       })
       const asked = billing.charge(coffee, order)
-      await pass(5000)
+      await advanceTime(5000)
       page.fire('pageshow')
-      await pass(4000)
+      await advanceTime(4000)
       expect(fetches).toBe(1)
       page.revive()
-      await pass(4000)
+      await advanceTime(4000)
       expect(fetches).toBe(2)
       expect(await settled(asked)).toMatchObject({ status: 'succeeded', attempts: 2 })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
       expect(page.listeners()).toBe(0)
     })
   })

@@ -6,7 +6,7 @@ import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { createJournalError, expectIdenticalRequests, interceptJournal } from './fault-injection.ts'
 import type { Method } from './fault-injection.ts'
-import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -31,8 +31,8 @@ describe('the journal fails after the second revision of a charge has succeeded'
         const journal = interceptJournal({ ...inner, durable: true }, (call, run) =>
           isHit && call.method === method ? fail() : run(),
         )
-        const { billing, receiver } = setUp({ journal })
-        receiver.faults.add(status(402, { request: 1, body: { error: { code: 'card_declined' } } }))
+        const { billing, fakeApi } = setUp({ journal })
+        fakeApi.faults.add(status(402, { request: 1, body: { error: { code: 'card_declined' } } }))
         await settled(billing.charge(coffee, order))
         billing.subscribe((event) => {
           isHit ||= event.type === 'attempt-began'
@@ -44,7 +44,7 @@ describe('the journal fails after the second revision of a charge has succeeded'
             : retryRejected(billing, ref, { deadlineMs: 5000 })
         expect(await settled<Outcome>(asked), way).toMatchObject({ status: 'succeeded', revision: 2, durable: kept })
         expect(performance.now() - began).toBeLessThan(5500)
-        expect(receiver.ledger.effects).toHaveLength(1)
+        expect(fakeApi.ledger.effects).toHaveLength(1)
       }
     },
   )
@@ -53,8 +53,8 @@ describe('the journal fails after the second revision of a charge has succeeded'
 test('does not report deferred while the journal hangs, because another process may be sending', async () => {
   let isHit = false
   const journal = interceptJournal(memoryJournal(), (call, run) => (isHit && call.method === 'history' ? never : run()))
-  const { billing, receiver } = setUp({ journal })
-  receiver.faults.add(
+  const { billing, fakeApi } = setUp({ journal })
+  fakeApi.faults.add(
     status(402, { request: 1, body: { error: { code: 'card_declined' } } }),
     status(401, { request: 2 }),
   )
@@ -72,26 +72,26 @@ test('does not report deferred while the journal hangs, because another process 
 test('ignores a look-up result if a request arrived after the look-up started', async () => {
   // Without a key, only a look-up can settle the entry. The request arrives 100 s after the client gave up.
   const dialect = standard({ withoutKey: ['charge'], longestRequestMs: 120_000 })
-  const { billing, receiver } = setUp({ receiver: { requiresKey: false } })
+  const { billing, fakeApi } = setUp({ fakeApi: { requiresKey: false } })
   const late = setUp({
     client: {
       dialect,
       retry: { maxAttempts: 1, attemptTimeoutMs: 1000 },
       fetch: (async (input: string, init: RequestInit) => {
-        setTimeout(() => void receiver.fetch(input, { ...init, signal: null }), 100_000)
+        setTimeout(() => void fakeApi.fetch(input, { ...init, signal: null }), 100_000)
         return await never
       }) as typeof fetch,
     },
   })
   await settled(late.billing.charge(coffee, order))
-  await pass(90_000)
+  await advanceTime(90_000)
   const asking = reconcile(late.billing, async () => {
-    const seen = receiver.ledger.effects.length
+    const seen = fakeApi.ledger.effects.length
     await new Promise((resolve) => setTimeout(resolve, 60_000))
     return seen > 0 ? { found: 'unclear' } : { found: 'nothing', conclusive: true }
   })
   await settled(asking)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(await late.billing.find(ref)).toMatchObject({ status: 'unknown' })
   await expect(settled(late.billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
     reason: 'earlier-revision-open',
@@ -107,10 +107,10 @@ test.each(['sent', 'canceled'] as const)(
     const world = setUp({ client: { credentials: () => Promise.reject(new Error('offline')) } })
     expect(await settled(world.billing.charge(coffee, order))).toMatchObject({ status: 'deferred' })
     vi.setSystemTime(trueMs + 60_000)
-    const online = world.another({ credentials: {} })
+    const online = world.anotherClient({ credentials: {} })
     if (how === 'sent') {
       expect(await settled(online.resume())).toMatchObject({ total: 1, succeeded: 1 })
-      expect(world.receiver.ledger.effects).toHaveLength(1)
+      expect(world.fakeApi.ledger.effects).toHaveLength(1)
     } else {
       expect(await settled(online.cancel(ref))).toMatchObject({ status: 'canceled' })
       expect(await settled(online.charge(coffee, { ...order, reopen: true }))).toMatchObject({ status: 'succeeded' })
@@ -121,44 +121,46 @@ test.each(['sent', 'canceled'] as const)(
 test('an operation with a shared ID stays unknown once its key has expired, because another device may have sent it', async () => {
   const world = setUp({ client: { credentials: () => Promise.reject(new Error('offline')) } })
   await settled(world.billing.recordUsage({ meter: 'exports', quantity: 1 }, order))
-  await pass(30 * HOUR_MS)
-  const online = world.another({ credentials: {} })
+  await advanceTime(30 * HOUR_MS)
+  const online = world.anotherClient({ credentials: {} })
   expect(await settled(online.resume())).toMatchObject({ unknown: 1 })
-  expect(world.receiver.ledger.requests).toHaveLength(0)
+  expect(world.fakeApi.ledger.requests).toHaveLength(0)
 })
 
 test('a Retry-After of one day does not make usage miss its deadline', async () => {
-  const { billing, receiver } = setUp({
-    receiver: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '86400' } })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '86400' } })] },
   })
   const stop = billing.start()
   await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, order))
-  await pass(23 * HOUR_MS)
+  await advanceTime(23 * HOUR_MS)
   stop()
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe("a crashed worker's lease", () => {
   test('is taken over by another caller within five seconds, with the same key', async () => {
-    const { billing, another, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     // The worker crashes with its request in flight, in a container where others cannot detect the crash.
-    void another({ fetch: (...request) => receiver.fetch(...request).then(() => never) }).charge(coffee, order)
-    await pass(100)
+    void anotherClient({ fetch: (...request) => fakeApi.fetch(...request).then(() => never) }).charge(coffee, order)
+    await advanceTime(100)
     const began = performance.now()
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(performance.now() - began).toBeLessThan(5000)
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   })
 
   test('is left to expire for a write without an idempotency key, so the write is not sent twice', async () => {
     const dialect = standard({ withoutKey: ['charge'] })
-    const { another, receiver } = setUp({ receiver: { requiresKey: false, faults: [delay(20_000, { attempt: 1 })] } })
-    const slow = another({ dialect }).charge(coffee, order)
-    await pass(100)
-    expect(await settled(another({ dialect }).charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+    const { anotherClient, fakeApi } = setUp({
+      fakeApi: { requiresKey: false, faults: [delay(20_000, { attempt: 1 })] },
+    })
+    const slow = anotherClient({ dialect }).charge(coffee, order)
+    await advanceTime(100)
+    expect(await settled(anotherClient({ dialect }).charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     await settled(slow)
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 })
 
@@ -169,23 +171,23 @@ describe('the machine sleeps for over a day during a journal read, and another d
       if (isSlow && call.method === 'history') await new Promise((resolve) => setTimeout(resolve, 100))
       return await run()
     })
-    const { billing, another, receiver } = setUp({
+    const { billing, anotherClient, fakeApi } = setUp({
       journal,
       client: { credentials: ({ scope }) => ({ scope, headers: {} }) },
     })
-    const elsewhere = another({ journal: memoryJournal() })
+    const elsewhere = anotherClient({ journal: memoryJournal() })
     if (way === 'retryRejected') {
-      receiver.faults.add(status(402, { request: [1, 2], body: { error: { code: 'card_declined' } } }))
+      fakeApi.faults.add(status(402, { request: [1, 2], body: { error: { code: 'card_declined' } } }))
       await settled(Promise.all([billing.charge(coffee, order), elsewhere.charge(coffee, order)]))
     }
     const pay = (client: typeof billing): Promise<Outcome> =>
       way === 'retryRejected' ? retryRejected(client, ref) : client.charge(coffee, order)
     isSlow = true
     const asked = pay(billing)
-    await pass(10)
+    await advanceTime(10)
     await settled(pay(elsewhere))
     vi.setSystemTime(Date.now() + 30 * HOUR_MS)
     expect(await settled(asked)).toMatchObject({ status: 'canceled', attempts: 0 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })

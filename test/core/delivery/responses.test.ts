@@ -15,7 +15,15 @@ import {
 } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime, vouch } from '../../support/world.ts'
+import {
+  coffee,
+  advanceTime,
+  settled,
+  setUp,
+  listAllEntries,
+  virtualTime,
+  recordNotApplied,
+} from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
 
 virtualTime()
@@ -31,22 +39,25 @@ const mismatches: [number, object][] = [
 test.each(mismatches)(
   'stops delivery on a %i whose code says that the key was used with other parameters',
   async (code, body) => {
-    const { billing, another, receiver } = setUp({
-      receiver: { faults: [status(code, { attempt: 1, body: { ...body } })] },
+    const { billing, anotherClient, fakeApi } = setUp({
+      fakeApi: { faults: [status(code, { attempt: 1, body: { ...body } })] },
     })
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'key-conflict', attempts: 1 })
-    expect(await settled(another().charge(coffee, order))).toMatchObject({ reason: 'key-conflict', source: 'journal' })
-    expect(await settled(another().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
-    expect(receiver.ledger.requests).toHaveLength(1)
-    const views = await viewsOf(billing)
+    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
+      reason: 'key-conflict',
+      source: 'journal',
+    })
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    const views = await listAllEntries(billing)
     expect(views).toMatchObject([{ state: 'unknown', attempts: [{ status: code, result: 'conflict' }] }])
   },
 )
 
 test('does not infer a key conflict from the error message alone', async () => {
   const body = { error: { code: 'bad_thing', message: 'idempotency key reused with a different request' } }
-  const { billing } = setUp({ receiver: { faults: [status(400, { attempt: 1, body })] } })
+  const { billing } = setUp({ fakeApi: { faults: [status(400, { attempt: 1, body })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'rejected',
     rejection: { kind: 'invalid' },
@@ -54,33 +65,33 @@ test('does not infer a key conflict from the error message alone', async () => {
 })
 
 test('waits for a write that is still in progress, and returns its result', async () => {
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { retry: { maxAttempts: 10, attemptTimeoutMs: 5000, deadlineMs: 120_000 } },
-    receiver: { busyRetryAfterSeconds: 8, faults: [delay(45_000, { attempt: 1 })] },
+    fakeApi: { busyRetryAfterSeconds: 8, faults: [delay(45_000, { attempt: 1 })] },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', source: 'receiver' })
-  const fates = receiver.ledger.requests.map((request) => request.did)
+  const fates = fakeApi.ledger.requests.map((request) => request.did)
   expect(fates).toEqual(['executed', 'busy', 'busy', 'busy', 'busy', 'busy', 'replayed'])
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('reports unknown if the write is still in progress at the deadline, and gets the result later', async () => {
-  const { billing, another, receiver } = setUp({ receiver: { faults: [slowConflict({ ms: 300_000 })] } })
+  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [slowConflict({ ms: 300_000 })] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'busy', attempts: 5 })
-  await pass(400_000)
-  expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  await advanceTime(400_000)
+  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('honors Retry-After on a 409', async () => {
-  const { billing, receiver } = setUp({
-    receiver: { faults: [slowConflict({ attempts: 2, retryAfterSeconds: 7 })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { faults: [slowConflict({ attempts: 2, retryAfterSeconds: 7 })] },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
-  const [one, two, three] = receiver.ledger.requests.map((request) => request.atMs)
+  const [one, two, three] = fakeApi.ledger.requests.map((request) => request.atMs)
   expect(two! - one!).toBeGreaterThanOrEqual(7000)
   expect(three! - two!).toBeGreaterThanOrEqual(7000)
   expect(three! - one!).toBeLessThan(16_000)
@@ -110,16 +121,16 @@ const conflicts: [string, Fault, object][] = [
 ]
 
 test.each(conflicts)('on a 409, %s', async (_what, fault, expected) => {
-  const { billing, receiver } = setUp({ receiver: { faults: [fault] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [fault] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject(expected)
-  expectIdenticalRequests(receiver)
+  expectIdenticalRequests(fakeApi)
 })
 
 test.each([false, true])(
   'does not retry a failure that the server has cached (took effect: %s)',
   async (afterEffect) => {
-    const { billing, another, receiver } = setUp({
-      receiver: { faults: [savedFailure(500, { attempt: 1, afterEffect })] },
+    const { billing, anotherClient, fakeApi } = setUp({
+      fakeApi: { faults: [savedFailure(500, { attempt: 1, afterEffect })] },
     })
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({
@@ -129,57 +140,57 @@ test.each([false, true])(
       markedReplay: true,
       attempts: 2,
     })
-    const [view] = await viewsOf(billing)
+    const [view] = await listAllEntries(billing)
     expect(view?.attempts.at(-1)).toMatchObject({ status: 500, result: 'recorded-failure', markedReplay: true })
-    expect(await settled(another().charge(coffee, order))).toMatchObject({
+    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
       reason: 'recorded-failure',
       source: 'journal',
     })
-    expect(await settled(another().resume())).toMatchObject({ total: 0 })
-    expect(receiver.ledger.requests).toHaveLength(2)
+    expect(await settled(anotherClient().resume())).toMatchObject({ total: 0 })
+    expect(fakeApi.ledger.requests).toHaveLength(2)
     const next = settled(billing.charge(coffee, { ...order, revision: 2 }))
     await expect(next).rejects.toMatchObject({ code: 'ERR_REVISION_REFUSED', reason: 'earlier-revision-open' })
-    expectIdenticalRequests(receiver)
+    expectIdenticalRequests(fakeApi)
   },
 )
 
 test('retries a 500 without a replay marker a limited number of times, and keeps the entry open', async () => {
   const body = { error: { code: 'internal_error', message: 'Something went wrong here.' } }
-  const { billing, receiver } = setUp({ receiver: { faults: [status(500, { body, afterEffect: true })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(500, { body, afterEffect: true })] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'no-clear-reply', attempts: 5 })
-  receiver.faults.clear()
+  fakeApi.faults.clear()
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test.each([500, 502, 503, 504, 520, 599])(
   'retries a %i sent after the write took effect, and returns the replayed success',
   async (code) => {
-    const { billing, receiver, events } = setUp({
-      receiver: { faults: [status(code, { attempt: 1, afterEffect: true })] },
+    const { billing, fakeApi, events } = setUp({
+      fakeApi: { faults: [status(code, { attempt: 1, afterEffect: true })] },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'succeeded',
       attempts: 2,
       markedReplay: true,
     })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
     expect(events.flatMap((event) => (event.type === 'state' ? [event.to] : []))).toEqual(['sending', 'succeeded'])
   },
 )
 
 test.each([500, 502, 503, 504])('never reports a charge as failed if every attempt gets a %i', async (code) => {
-  const { billing } = setUp({ receiver: { faults: [status(code)] } })
+  const { billing } = setUp({ fakeApi: { faults: [status(code)] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
 })
 
 test('does not treat a login page, `{}`, an empty 200, a 204 or a 202 as a success', async () => {
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { retry: { maxAttempts: 10, deadlineMs: 600_000 } },
-    receiver: {
+    fakeApi: {
       faults: [
         interceptionPage({ attempt: 1 }),
         status(200, { attempt: 2, body: {} }),
@@ -194,30 +205,30 @@ test('does not treat a login page, `{}`, an empty 200, a 204 or a 202 as a succe
     },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 10 })
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('keeps the entry open and stored while only HTML pages come back', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [interceptionPage()] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [interceptionPage()] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'no-clear-reply' })
-  receiver.faults.clear()
+  fakeApi.faults.clear()
   expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([301, 302, 303, 307, 308])('never follows a %i redirect', async (code) => {
-  const { billing, receiver } = setUp({
-    receiver: { faults: [redirect('https://elsewhere.test/v1/charges', { code, attempt: 1 })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { faults: [redirect('https://elsewhere.test/v1/charges', { code, attempt: 1 })] },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expect(receiver.ledger.requests.every((request) => request.method === 'POST')).toBe(true)
-  expect(receiver.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.requests.every((request) => request.method === 'POST')).toBe(true)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
 })
 
 test('names the redirect as the reason if the base URL redirects', async () => {
-  const { billing } = setUp({ receiver: { faults: [redirect('https://elsewhere.test/?token=1', { code: 301 })] } })
+  const { billing } = setUp({ fakeApi: { faults: [redirect('https://elsewhere.test/?token=1', { code: 301 })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'unknown',
     hint: expect.stringMatching(/redirect \(301\).*baseUrl/),
@@ -228,7 +239,7 @@ test.each([
   ['amount', { amount: 1 }],
   ['currency', { currency: 'usd' }],
 ])('stops retrying if the receipt has another %s, and keeps the receipt', async (_what, fields) => {
-  const { billing, another, receiver } = setUp({ receiver: { faults: [wrongReceipt({ fields })] } })
+  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [wrongReceipt({ fields })] } })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({
     status: 'unknown',
@@ -236,40 +247,43 @@ test.each([
     reason: 'receipt-differs',
     receipt: { id: 'ch_000001' },
   })
-  expect(await settled(another().charge(coffee, order))).toMatchObject({ reason: 'receipt-differs', source: 'journal' })
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
+    reason: 'receipt-differs',
+    source: 'journal',
+  })
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('defers a 429 and sends it again once its delay has passed', async () => {
-  const { billing, another, receiver } = setUp({
-    receiver: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
+  const { billing, anotherClient, fakeApi } = setUp({
+    fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
   })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited', attempts: 1, source: 'receiver' })
   const waitMs = 'retryAfterMs' in outcome ? outcome.retryAfterMs : 0
   expect(waitMs).toBeGreaterThanOrEqual(2000)
   expect(waitMs).toBeLessThanOrEqual(2500)
-  const [view] = await viewsOf(billing)
+  const [view] = await listAllEntries(billing)
   expect(view).toMatchObject({ state: 'pending', nextAttemptAtMs: Date.now() + (waitMs ?? 0) })
-  expect(await settled(another().resume())).toMatchObject({ total: 1, succeeded: 1 })
-  const [one, two] = receiver.ledger.requests.map((request) => request.atMs)
+  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
   expect(two! - one!).toBeGreaterThanOrEqual(2000)
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(receiver)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('a repeated call waits for the Retry-After of an earlier 429', async () => {
-  const { billing, receiver } = setUp({
-    receiver: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
   })
   await settled(billing.charge(coffee, order))
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  const [one, two] = receiver.ledger.requests.map((request) => request.atMs)
+  const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
   expect(two! - one!).toBeGreaterThanOrEqual(2000)
 })
 
 test('endless 429s never cause a failure or a new key', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(429, { headers: { 'Retry-After': '1' } })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { headers: { 'Retry-After': '1' } })] } })
   for (let call = 1; call <= 4; call += 1) {
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'deferred',
@@ -277,36 +291,36 @@ test('endless 429s never cause a failure or a new key', async () => {
       attempts: call,
     })
   }
-  expectIdenticalRequests(receiver)
-  expect(receiver.ledger.effects).toHaveLength(0)
+  expectIdenticalRequests(fakeApi)
+  expect(fakeApi.ledger.effects).toHaveLength(0)
 })
 
 test('retries a 429 within the call if configured to', async () => {
-  const { billing, receiver } = setUp({
+  const { billing, fakeApi } = setUp({
     client: { retry: { alsoStatuses: [429] } },
-    receiver: { faults: [status(429, { attempt: [1, 2], headers: { 'Retry-After': '2' } })] },
+    fakeApi: { faults: [status(429, { attempt: [1, 2], headers: { 'Retry-After': '2' } })] },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
-  const [one, , three] = receiver.ledger.requests.map((request) => request.atMs)
+  const [one, , three] = fakeApi.ledger.requests.map((request) => request.atMs)
   expect(three! - one!).toBeGreaterThanOrEqual(4000)
 })
 
 test('retries a 408 as a lost response', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(408, { attempt: 1, afterEffect: true })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(408, { attempt: 1, afterEffect: true })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('defers a 425 as not accepted', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(425, { attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(425, { attempt: 1 })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'too-early' })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expectIdenticalRequests(receiver)
+  expectIdenticalRequests(fakeApi)
 })
 
 test('reports a 429 after an ambiguous attempt as unknown, not deferred', async () => {
-  const { billing, receiver } = setUp({
-    receiver: { faults: [loseResponse({ attempt: 1 }), status(429, { attempt: 2 })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { faults: [loseResponse({ attempt: 1 }), status(429, { attempt: 2 })] },
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'unknown',
@@ -315,7 +329,7 @@ test('reports a 429 after an ambiguous attempt as unknown, not deferred', async 
     attempts: 2,
   })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('in a browser, which may send a request twice, a 429 or 401 does not prove that nothing was charged', async () => {
@@ -325,8 +339,8 @@ test('in a browser, which may send a request twice, a 429 or 401 does not prove 
       [429, 'rate-limited'],
       [401, 'unauthorized'],
     ] as const) {
-      const { billing, receiver } = setUp()
-      receiver.faults.add(status(code, { times: 1 }))
+      const { billing, fakeApi } = setUp()
+      fakeApi.faults.add(status(code, { times: 1 }))
       expect(await settled(billing.charge(coffee, order))).toMatchObject({
         status: 'unknown',
         delivery: 'continues',
@@ -337,7 +351,7 @@ test('in a browser, which may send a request twice, a 429 or 401 does not prove 
         code: 'ERR_NOT_CANCELABLE',
       })
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     }
   } finally {
     vi.unstubAllGlobals()
@@ -356,7 +370,7 @@ test.each([
   async (userAgent, expected) => {
     vi.stubGlobal('navigator', { userAgent })
     try {
-      const { billing } = setUp({ receiver: { faults: [status(429)] } })
+      const { billing } = setUp({ fakeApi: { faults: [status(429)] } })
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: expected, reason: 'rate-limited' })
     } finally {
       vi.unstubAllGlobals()
@@ -367,8 +381,8 @@ test.each([
 test('in a browser, blocks the next revision until a rejection that the server did not cache is confirmed', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
   try {
-    const { billing, receiver } = setUp({ client: { operationIds: 'local' } })
-    receiver.faults.add(status(400, { times: 1, body: { error: { code: 'odd' } } }))
+    const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
+    fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'odd' } } }))
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'rejected',
       rejection: { behindKey: false },
@@ -376,8 +390,8 @@ test('in a browser, blocks the next revision until a rejection that the server d
     const refused = { code: 'ERR_REVISION_REFUSED', reason: 'unrecorded-refusal' }
     await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject(refused)
     await expect(settled(retryRejected(billing, { kind: 'charge', ...order }))).rejects.toMatchObject(refused)
-    expect(receiver.ledger.requests).toHaveLength(1)
-    await vouch(billing, { kind: 'charge', ...order })
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    await recordNotApplied(billing, { kind: 'charge', ...order })
     const again = billing.charge(coffee, { ...order, revision: 2 })
     expect(await settled(again)).toMatchObject({ status: 'succeeded' })
   } finally {
@@ -432,47 +446,47 @@ test('gives no CORS hint for a same-origin server or outside a page', async () =
 
 test('stays unknown if an uncached rejection follows an attempt that may have charged', async () => {
   const body = { error: { code: 'parameter_invalid', message: 'no' } }
-  const { billing, receiver } = setUp({
-    receiver: { faults: [loseResponse({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { faults: [loseResponse({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
   })
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven', attempts: 2 })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('treats a decline cached under the idempotency key as final, even after a lost response', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const outcome = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
   expect(outcome).toMatchObject({
     status: 'rejected',
     attempts: 2,
     rejection: { kind: 'declined', code: 'card_declined', status: 402, behindKey: true },
   })
-  expect(receiver.ledger.effects).toHaveLength(0)
+  expect(fakeApi.ledger.effects).toHaveLength(0)
 })
 
 test.each([404, 405, 415, 421, 426])('defers a %i without an API error body as a wrong URL', async (code) => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(code, { attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { attempt: 1 })] } })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'misrouted' })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([400, 402, 410, 422])(
   "reports a %i with a gateway's HTML page as unknown, and retries it on resume()",
   async (code) => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(code, { attempt: 1 })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { attempt: 1 })] } })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 )
 
 test('keeps the entry open if a definition or dialect throws on a response', async () => {
-  const { another, receiver } = setUp()
-  const throwing = another({
+  const { anotherClient, fakeApi } = setUp()
+  const throwing = anotherClient({
     dialect: {
       ...(await import('billonce')).standard(),
       classify: () => {
@@ -482,6 +496,6 @@ test('keeps the entry open if a definition or dialect throws on a response', asy
   })
   expect(await settled(throwing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
   await throwing.close()
-  expect(await settled(another().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })

@@ -8,7 +8,7 @@ import { stripeUsage } from 'billonce/stripe'
 import { lago, orb } from 'billonce/usage'
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../support/length.ts'
-import { coffee, pass, setUp, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -87,7 +87,7 @@ test.each([
   expect((await refund()).status).toBe(503)
   expect(requests).toBe(1)
   expect(await billing.find({ key: 'refund-7' })).toMatchObject({ status: 'unknown', delivery: 'continues' })
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(await (await refund()).text()).toContain('kept failing')
 })
 
@@ -97,7 +97,7 @@ describe('two days of 404 after a 503, with keys that last a month', () => {
     const { billing, call } = connect(standard({ keyRetentionMs: 30 * DAY_MS }), () => respond())
     await call()
     respond = notFound
-    for (let hour = 0; hour < 48; hour += 1) await pass(HOUR_MS).then(() => settled(billing.resume()))
+    for (let hour = 0; hour < 48; hour += 1) await advanceTime(HOUR_MS).then(() => settled(billing.resume()))
     respond = () => Response.json({ id: 'use_1' })
     return await call()
   }
@@ -128,12 +128,12 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
     await call()
     const resumeFor = async (hours: number): Promise<void> => {
       // Enough attempts that the entry's stored list no longer covers a whole day.
-      for (let n = 0; n < 2 * hours; n += 1) await pass(HOUR_MS / 2).then(() => settled(billing.resume()))
+      for (let n = 0; n < 2 * hours; n += 1) await advanceTime(HOUR_MS / 2).then(() => settled(billing.resume()))
     }
     await resumeFor(23)
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'sending' }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending' }])
     await resumeFor(2)
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'unknown', outcome: ended }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'unknown', outcome: ended }])
     expect(events).toContainEqual(expect.objectContaining({ type: 'state', to: 'unknown', reason: 'keeps-failing' }))
     const sent = countRequests()
     await resumeFor(1)
@@ -143,7 +143,7 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
   test('stops retrying after a day of rejections, even if resume() runs only daily', async () => {
     const { billing, call } = connect(dialect, (n) => (n === 1 ? page(503) : invalid()))
     await call()
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expect(await settled(billing.resume())).toMatchObject({ unknown: 1 })
   })
 
@@ -154,10 +154,10 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
   ])('keeps retrying through two hours of %s after weeks in which nothing ran', async (_, status) => {
     const { call } = connect(dialect, (n) => page(n === 1 ? 503 : status))
     await call()
-    await pass(40 * DAY_MS)
+    await advanceTime(40 * DAY_MS)
     for (let run = 0; run < 40; run += 1) {
       expect(await call()).toMatchObject({ delivery: 'continues' })
-      await pass(HOUR_MS / 20)
+      await advanceTime(HOUR_MS / 20)
     }
   })
 
@@ -166,17 +166,17 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
     const { call } = connect(dialect, () => respond())
     await call()
     respond = () => page(404)
-    for (let hour = 0; hour < 48; hour += 1) await pass(HOUR_MS).then(call)
+    for (let hour = 0; hour < 48; hour += 1) await advanceTime(HOUR_MS).then(call)
     respond = invalid
     expect(await call()).toMatchObject({ delivery: 'continues' })
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     expect(await call()).toMatchObject(ended)
   })
 
   test('keeps retrying an old entry after only a few rejections', async () => {
     const { call } = connect(dialect, (n) => (n <= 3 ? page(503) : page(400)))
     await call()
-    await pass(60 * DAY_MS)
+    await advanceTime(60 * DAY_MS)
     for (let n = 0; n < 3; n += 1) expect(await call()).toMatchObject({ delivery: 'continues' })
   })
 
@@ -186,7 +186,7 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
       const { call } = connect(dialect, (n) => page(n === 1 ? 503 : status))
       for (let day = 0; day < 35; day += 1) {
         expect(await call()).toMatchObject({ delivery: 'continues' })
-        await pass(DAY_MS)
+        await advanceTime(DAY_MS)
       }
       expect(await call()).toMatchObject(ended)
     },
@@ -196,7 +196,7 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
     const { call } = connect(dialect, () => page(401))
     for (let day = 0; day < 40; day += 1) {
       expect(await call()).toMatchObject({ status: 'deferred' })
-      await pass(DAY_MS)
+      await advanceTime(DAY_MS)
     }
   })
 })

@@ -7,7 +7,7 @@ import { createTenants } from 'billonce/tenants'
 import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { OwnServer } from '../../support/own-server.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, virtualTime, vouch } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, virtualTime, recordNotApplied } from '../../support/world.ts'
 
 // Each test is a new process, as far as `warnOnce` can tell.
 const current = vi.hoisted(() => ({ warnOnce: (_message: string): void => {} }))
@@ -96,7 +96,7 @@ function setUp(mode: (typeof MODES)[number] = 'resume') {
 
     for (let minute = 0; minute < 2; minute += 1) {
       if (mode.endsWith('resume')) await settled(worker.resume())
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
     }
     await settled(worker.close())
   }
@@ -169,7 +169,7 @@ describe.each(MODES)('%s() warns', (mode) => {
     expect(await findAlerts(journal)).toMatchObject([{ reason: 'rejected' }])
 
     const billing = connect({ endpoint: `${WRONG_URL}/` })
-    await vouch(billing, job)
+    await recordNotApplied(billing, job)
     await settled(billing.recordUsage(sms, { operationId: 'job-1', revision: 2 }))
     expect(ledger.effects).toHaveLength(1)
     expectWarnings(warning)
@@ -209,13 +209,13 @@ describe.each(MODES)('%s() warns', (mode) => {
       const options = when === 'without a key' ? { dialect: standard({ withoutKey: ['usage'] }) } : {}
       const ageMs = (when === 'at once' ? 30 : 22) * 60 * MINUTE_MS
       await store(options, new Date(Date.now() - ageMs))
-      await pass(120 * MINUTE_MS)
+      await advanceTime(120 * MINUTE_MS)
 
       await runWorker(options)
       expect(ledger.requests).toHaveLength(0)
       expect(await findAlerts(journal)).toMatchObject([{ reason: 'unknown' }])
 
-      await vouch(connect(options), job)
+      await recordNotApplied(connect(options), job)
       await settled(retryOperation(connect(options), job, signed))
       expect(ledger.effects).toHaveLength(1)
       expectWarnings('older than the journal')
@@ -375,7 +375,7 @@ test('does not warn if old usage is repeated after it was billed', async () => {
   const { connect, ledger } = setUp()
   const occurredAt = new Date(Date.now() - MINUTE_MS)
   await queue(connect(), 'job-1', occurredAt)
-  await pass(30 * 60 * MINUTE_MS)
+  await advanceTime(30 * 60 * MINUTE_MS)
 
   await queue(connect(), 'job-1', occurredAt)
   expect(ledger.effects).toHaveLength(1)

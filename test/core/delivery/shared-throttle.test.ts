@@ -8,7 +8,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { removeTree } from '../../support/files.ts'
-import { pass, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -23,15 +23,15 @@ interface Outage {
 }
 
 /** Runs a 15-minute outage and its recovery, with several clients on one journal of forty entries. */
-async function outage(clients: number, journalOf: () => JournalStore, go = pass): Promise<Outage> {
+async function outage(clients: number, journalOf: () => JournalStore, go = advanceTime): Promise<Outage> {
   const journals: JournalStore[] = []
   const open = (): JournalStore => {
     const journal = journalOf()
     journals.push(journal)
     return journal
   }
-  const world = setUp({ journal: open(), receiver: { faults: [status(503)] } })
-  const all = [world.billing, ...Array.from({ length: clients - 1 }, () => world.another({ journal: open() }))]
+  const world = setUp({ journal: open(), fakeApi: { faults: [status(503)] } })
+  const all = [world.billing, ...Array.from({ length: clients - 1 }, () => world.anotherClient({ journal: open() }))]
   for (let number = 1; number <= 40; number += 1) {
     const queued = world.billing.recordUsage(
       { meter: 'exports', quantity: 1 },
@@ -42,10 +42,10 @@ async function outage(clients: number, journalOf: () => JournalStore, go = pass)
   }
   const stops = all.map((billing) => billing.start())
   await go(15 * MINUTE_MS)
-  const requests = world.receiver.ledger.requests.length
-  world.receiver.faults.clear()
+  const requests = world.fakeApi.ledger.requests.length
+  world.fakeApi.faults.clear()
   let drainedMs = 0
-  while (world.receiver.ledger.effects.length < 40 && drainedMs < 30 * MINUTE_MS) {
+  while (world.fakeApi.ledger.effects.length < 40 && drainedMs < 30 * MINUTE_MS) {
     await go(5000)
     drainedMs += 5000
   }
@@ -54,7 +54,7 @@ async function outage(clients: number, journalOf: () => JournalStore, go = pass)
   const closing = Promise.all(journals.map((journal) => journal.close()))
   await go(1000)
   await closing
-  return { requests, effects: world.receiver.ledger.effects.length, drainedMs }
+  return { requests, effects: world.fakeApi.ledger.effects.length, drainedMs }
 }
 
 /** Disk I/O happens in real time, so let some real time pass with each step of virtual time. */

@@ -3,7 +3,7 @@ import { memoryJournal, standard } from 'billonce'
 import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { interceptJournal } from './fault-injection.ts'
-import { coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -13,24 +13,24 @@ const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout
 
 test("treats an uncached rejection as inconclusive while another client's attempt is in flight", async () => {
   const declined = status(402, { request: 1, body: { error: { code: 'card_declined' } } })
-  const receiver = createFakeApi({ keepsRejections: false, faults: [declined, loseResponse({ request: 2 })] })
+  const fakeApi = createFakeApi({ keepsRejections: false, faults: [declined, loseResponse({ request: 2 })] })
   const wire = (thereMs: number, backMs: number): typeof fetch =>
     (async (input: string, init?: RequestInit) => {
       await sleep(thereMs)
-      const reply = await receiver.fetch(input, { ...init, signal: null })
+      const reply = await fakeApi.fetch(input, { ...init, signal: null })
       await sleep(backMs)
       return reply
     }) as typeof fetch
-  const { billing, another } = setUp({
+  const { billing, anotherClient } = setUp({
     client: { fetch: wire(0, 10_000), dialect: standard({ keepsRejections: false }) },
   })
   const one = billing.charge(coffee, order)
-  await pass(1000)
-  const two = another({ fetch: wire(15_000, 0) }).charge(coffee, order)
+  await advanceTime(1000)
+  const two = anotherClient({ fetch: wire(15_000, 0) }).charge(coffee, order)
   await settled(Promise.all([one, two]))
-  await pass(150_000)
-  await settled(another({ fetch: receiver.fetch }).charge(coffee, { ...order, revision: 2 })).catch(() => {})
-  expect(receiver.ledger.effects).toHaveLength(1)
+  await advanceTime(150_000)
+  await settled(anotherClient({ fetch: fakeApi.fetch }).charge(coffee, { ...order, revision: 2 })).catch(() => {})
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('resume() finishes even if an insert was acknowledged late and the call was repeated', async () => {
@@ -42,12 +42,12 @@ test('resume() finishes even if an insert was acknowledged late and the call was
   })
   const { billing } = setUp({ journal })
   const first = billing.charge(coffee, order)
-  await pass(100)
+  await advanceTime(100)
   let isOver = false
   void billing.resume().then(() => (isOver = true))
-  await pass(100)
+  await advanceTime(100)
   await settled(Promise.all([first, billing.charge(coffee, order)]))
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   expect(isOver).toBe(true)
 })
 
@@ -57,16 +57,16 @@ test('does not report "not sent" to a caller waiting for a token after another c
     if ((asked += 1) > 1) await sleep(9000)
     return { scope: SCOPE, headers }
   }
-  const { billing, another, receiver } = setUp({
+  const { billing, anotherClient, fakeApi } = setUp({
     client: { credentials, retry: { alsoStatuses: [401] } },
-    receiver: { faults: [status(401, { request: 1 }), loseResponse({ request: 2 })] },
+    fakeApi: { faults: [status(401, { request: 1 }), loseResponse({ request: 2 })] },
   })
   const one = billing.charge(coffee, { ...order, deadlineMs: 8000 })
-  await pass(600)
-  const two = another({ credentials: headers, retry: { maxAttempts: 1 } }).charge(coffee, order)
+  await advanceTime(600)
+  const two = anotherClient({ credentials: headers, retry: { maxAttempts: 1 } }).charge(coffee, order)
   expect(await settled(one)).toMatchObject({ status: 'unknown' })
   await settled(two)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('a stale journal read does not report a sent charge as not sent', async () => {
@@ -79,25 +79,25 @@ test('a stale journal read does not report a sent charge as not sent', async () 
     await sleep(2000)
     return { scope: SCOPE, headers }
   }
-  const { billing, receiver } = setUp({ journal, client: { credentials }, receiver: { faults: [delay(20_000)] } })
+  const { billing, fakeApi } = setUp({ journal, client: { credentials }, fakeApi: { faults: [delay(20_000)] } })
   const short = billing.charge(coffee, { ...order, deadlineMs: 1000 }).catch(() => {})
   const long = billing.charge(coffee, { ...order, deadlineMs: 8000 })
   expect(await settled(long)).toMatchObject({ status: 'unknown' })
   await short
-  expect(receiver.ledger.requests).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('all clients honor a Retry-After that one of them received', async () => {
-  const { billing, another, journal, receiver } = setUp({
+  const { billing, anotherClient, journal, fakeApi } = setUp({
     client: { retry: { baseDelayMs: 20_000, deadlineMs: 200_000 } },
-    receiver: { faults: [status(503, { request: 1 }), status(503, { request: 2, headers: { 'Retry-After': '60' } })] },
+    fakeApi: { faults: [status(503, { request: 1 }), status(503, { request: 2, headers: { 'Retry-After': '60' } })] },
   })
   const lockless = interceptJournal(journal, async ({ method }, run) => (method === 'isGone' ? true : await run()))
   const one = billing.charge(coffee, order)
-  await pass(100)
-  await settled(another({ journal: lockless, retry: { maxAttempts: 1 } }).resume({ deadlineMs: 1000 }))
+  await advanceTime(100)
+  await settled(anotherClient({ journal: lockless, retry: { maxAttempts: 1 } }).resume({ deadlineMs: 1000 }))
   await settled(one)
-  const [, second = 0, third = 0] = receiver.ledger.requests.map(({ atMs }) => atMs)
+  const [, second = 0, third = 0] = fakeApi.ledger.requests.map(({ atMs }) => atMs)
   expect(third - second).toBeGreaterThanOrEqual(60_000)
 })
 
@@ -106,7 +106,7 @@ test('a caller that joins a running call gets its own retry, regardless of timin
   for (let ticks = 0; ticks < 100; ticks += 1) {
     const { billing } = setUp({
       client: { retry: { maxAttempts: 1 } },
-      receiver: { faults: [status(503, { request: 1 })] },
+      fakeApi: { faults: [status(503, { request: 1 })] },
     })
     const first = billing.charge(coffee, order)
     for (let tick = 0; tick < ticks; tick += 1) await Promise.resolve()
@@ -128,16 +128,16 @@ test('writes nothing to the journal after close()', async () => {
   })
   const { billing } = setUp({
     journal,
-    receiver: { faults: [status(503)] },
+    fakeApi: { faults: [status(503)] },
     client: { retry: { baseDelayMs: 20_000 } },
   })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
-  await pass(10)
+  await advanceTime(10)
   isSlow = true
   controller.abort()
   await asked
-  await pass(100)
+  await advanceTime(100)
   await settled(billing.close())
   expect(underWay).toBe(0)
 })
@@ -152,7 +152,7 @@ test('background delivery backs off in an outage, even with baseDelayMs 0', asyn
   const { billing } = setUp({ client: { retry: { baseDelayMs: 0 }, fetch: down } })
   const stop = billing.start()
   await settled(billing.charge(coffee, { ...order, background: true }))
-  await pass(60_000)
+  await advanceTime(60_000)
   stop()
   expect(requests).toBeLessThan(100)
 })
@@ -167,15 +167,15 @@ test('a call that reopens a canceled operation does not get "canceled" from a st
     await sleep(1000)
     return { scope: SCOPE, headers }
   }
-  const { billing, another, receiver } = setUp({ journal, client: { credentials } })
+  const { billing, anotherClient, fakeApi } = setUp({ journal, client: { credentials } })
   const first = billing.charge(coffee, order)
-  await pass(100)
-  await settled(another().cancel({ kind: 'charge', ...order }))
-  await pass(1400)
+  await advanceTime(100)
+  await settled(anotherClient().cancel({ kind: 'charge', ...order }))
+  await advanceTime(1400)
   const again = billing.charge(coffee, { ...order, reopen: true })
   expect(await settled(again)).toMatchObject({ status: 'succeeded' })
   await first
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('aborting a call and then canceling it reports "canceled" and never charges', async () => {
@@ -183,18 +183,18 @@ test('aborting a call and then canceling it reports "canceled" and never charges
     await sleep(10)
     return await run()
   })
-  const { billing, another, receiver } = setUp({ journal, receiver: { faults: [status(429, { request: 1 })] } })
+  const { billing, anotherClient, fakeApi } = setUp({ journal, fakeApi: { faults: [status(429, { request: 1 })] } })
   const ref = { kind: 'charge', ...order }
   await settled(billing.charge(coffee, order))
   await settled(billing.cancel(ref))
   const controller = new AbortController()
   const again = billing.charge(coffee, { ...order, reopen: true, signal: controller.signal }).catch(() => {})
-  await pass(5)
+  await advanceTime(5)
   controller.abort()
   await again
   expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled' })
-  await settled(another().resume())
-  expect(receiver.ledger.effects).toHaveLength(0)
+  await settled(anotherClient().resume())
+  expect(fakeApi.ledger.effects).toHaveLength(0)
 })
 
 test('cancel() ends by the deadline, even if the journal hangs in both the call and the cancel', async () => {
@@ -202,7 +202,7 @@ test('cancel() ends by the deadline, even if the journal hangs in both the call 
   const journal = interceptJournal(memoryJournal(), () => never)
   const { billing } = setUp({ journal })
   const call = billing.charge(coffee, order).catch(() => {})
-  await pass(10_000)
+  await advanceTime(10_000)
   const at = performance.now()
   await expect(settled(billing.cancel({ kind: 'charge', ...order }))).rejects.toMatchObject({
     code: 'ERR_JOURNAL_UNAVAILABLE',

@@ -1,18 +1,18 @@
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
 test('stops background delivery even if a call was queued before start()', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
   await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-1', background: true }))
   const stop = billing.start()
-  await pass(60_000)
+  await advanceTime(60_000)
   stop()
-  await pass(1000)
-  const sent = receiver.ledger.requests.length
+  await advanceTime(1000)
+  const sent = fakeApi.ledger.requests.length
   expect(vi.getTimerCount()).toBe(0)
-  await pass(600_000)
-  expect(receiver.ledger.requests).toHaveLength(sent)
+  await advanceTime(600_000)
+  expect(fakeApi.ledger.requests).toHaveLength(sent)
 })

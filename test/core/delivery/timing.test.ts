@@ -2,7 +2,7 @@
 import { createBillingClient, InvalidInputError, standard } from 'billonce'
 import { delay, loseResponse, stall, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
-import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
 
 virtualTime()
@@ -13,12 +13,12 @@ describe('Retry-After', () => {
   test.each(['2147483', '2147484', '9999999999', '99999999999999999999', '99999999999999999999999.5'])(
     'of %s seconds schedules a later retry instead of retrying at once or blocking the call',
     async (seconds) => {
-      const { billing, receiver } = setUp({
-        receiver: { faults: [status(503, { headers: { 'Retry-After': seconds } })] },
+      const { billing, fakeApi } = setUp({
+        fakeApi: { faults: [status(503, { headers: { 'Retry-After': seconds } })] },
       })
       const asked = billing.charge(coffee, order)
-      await pass(2000)
-      expect(receiver.ledger.requests).toHaveLength(1)
+      await advanceTime(2000)
+      expect(fakeApi.ledger.requests).toHaveLength(1)
       const outcome = await settled(asked)
       expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
       const waitMs = 'retryAfterMs' in outcome ? outcome.retryAfterMs : 0
@@ -29,27 +29,27 @@ describe('Retry-After', () => {
   )
 
   test('is clamped in background delivery, which then retries', async () => {
-    const { billing, another, receiver } = setUp({
-      receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '9999999999' } })] },
+    const { billing, anotherClient, fakeApi } = setUp({
+      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '9999999999' } })] },
     })
     await settled(billing.charge(coffee, order))
-    const stop = another().start()
-    await pass(5.7 * 3_600_000)
-    expect(receiver.ledger.requests).toHaveLength(1)
-    await pass(200_000)
-    expect(receiver.ledger.requests).toHaveLength(2)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    const stop = anotherClient().start()
+    await advanceTime(5.7 * 3_600_000)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    await advanceTime(200_000)
+    expect(fakeApi.ledger.requests).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     stop()
   })
 
   test('never overflows a timer', async () => {
     const spy = vi.spyOn(globalThis, 'setTimeout')
-    const { billing, another } = setUp({
-      receiver: { faults: [status(503, { headers: { 'Retry-After': '99999999999999999999' } })] },
+    const { billing, anotherClient } = setUp({
+      fakeApi: { faults: [status(503, { headers: { 'Retry-After': '99999999999999999999' } })] },
     })
     await settled(billing.charge(coffee, order))
-    const stop = another().start()
-    await pass(100_000)
+    const stop = anotherClient().start()
+    await advanceTime(100_000)
     stop()
     for (const [, ms] of spy.mock.calls) {
       expect(ms ?? 0).toBeGreaterThanOrEqual(0)
@@ -60,8 +60,8 @@ describe('Retry-After', () => {
 
   test("is measured against the server's clock if it is a date", async () => {
     const date = Date.UTC(2001, 0, 1)
-    const { billing, receiver } = setUp({
-      receiver: {
+    const { billing, fakeApi } = setUp({
+      fakeApi: {
         faults: [
           status(503, {
             attempt: 1,
@@ -71,17 +71,17 @@ describe('Retry-After', () => {
       },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-    const [one, two] = receiver.ledger.requests.map((request) => request.atMs)
+    const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
     expect(two! - one!).toBeGreaterThanOrEqual(20_000)
     expect(two! - one!).toBeLessThan(21_000)
   })
 
   test('is ignored if it cannot be parsed', async () => {
-    const { billing, receiver } = setUp({
-      receiver: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': 'soon' } })] },
+    const { billing, fakeApi } = setUp({
+      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': 'soon' } })] },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    const [one, two] = receiver.ledger.requests.map((request) => request.atMs)
+    const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
     expect(two! - one!).toBeLessThanOrEqual(500)
   })
 })
@@ -92,9 +92,9 @@ describe('deadlines and attempt limits', () => {
   test.each([0, 3_600_000, -3_600_000, 600_000, -600_000])(
     'a clock change of %i ms neither shortens nor extends a 30 s deadline',
     async (stepMs) => {
-      const { billing, receiver } = setUp({
+      const { billing, fakeApi } = setUp({
         client: { retry: budget },
-        receiver: { faults: [status(503, { headers: { 'Retry-After': '1' } })] },
+        fakeApi: { faults: [status(503, { headers: { 'Retry-After': '1' } })] },
       })
       const began = performance.now()
       let endedAt = Number.NaN
@@ -105,7 +105,7 @@ describe('deadlines and attempt limits', () => {
       billing.subscribe((event) => {
         if (event.type === 'attempt-began') sentAt.push(performance.now() - began)
       })
-      await pass(5_500)
+      await advanceTime(5_500)
       vi.setSystemTime(Date.now() + stepMs)
       const outcome = await settled(asked)
       expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
@@ -113,58 +113,58 @@ describe('deadlines and attempt limits', () => {
       expect(endedAt - began).toBeGreaterThanOrEqual(27_500)
       expect(endedAt - began).toBeLessThanOrEqual(30_100)
       expect(sentAt.some((ms) => ms > 25_000)).toBe(true)
-      expectIdenticalRequests(receiver)
+      expectIdenticalRequests(fakeApi)
     },
   )
 
   test('applies the deadline across attempts, and still stores the result of a request in flight', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [delay(20_000)] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [delay(20_000)] } })
     const began = performance.now()
     const asked = billing.charge(coffee, { ...order, deadlineMs: 5000 })
     const outcome = await settled(asked)
     expect(performance.now() - began).toBe(5000)
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
-    await pass(20_000)
+    await advanceTime(20_000)
     expect(await settled(billing.find({ kind: 'charge', ...order }))).toMatchObject({
       status: 'succeeded',
       attempts: 1,
     })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test("starts no attempt after the only caller's deadline", async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
     await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
-    const sent = receiver.ledger.requests.length
-    await pass(600_000)
-    expect(receiver.ledger.requests).toHaveLength(sent)
+    const sent = fakeApi.ledger.requests.length
+    await advanceTime(600_000)
+    expect(fakeApi.ledger.requests).toHaveLength(sent)
   })
 
   test.each([0, -1, Number.NaN, Infinity, 2 ** 31, '5' as unknown as number])(
     'rejects a deadline of %s',
     async (deadlineMs) => {
-      const { billing, receiver } = setUp()
+      const { billing, fakeApi } = setUp()
       await expect(billing.charge(coffee, { ...order, deadlineMs })).rejects.toMatchObject({ field: 'deadlineMs' })
-      expect(receiver.ledger.requests).toHaveLength(0)
+      expect(fakeApi.ledger.requests).toHaveLength(0)
     },
   )
 
   test('sends exactly three requests for three attempts if the server always returns 503', async () => {
-    const { billing, receiver } = setUp({ client: { retry: { maxAttempts: 3 } }, receiver: { faults: [status(503)] } })
+    const { billing, fakeApi } = setUp({ client: { retry: { maxAttempts: 3 } }, fakeApi: { faults: [status(503)] } })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 3 })
-    await pass(600_000)
-    expect(receiver.ledger.requests).toHaveLength(3)
-    expectIdenticalRequests(receiver)
+    await advanceTime(600_000)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
+    expectIdenticalRequests(fakeApi)
   })
 
   test('sends exactly three requests for three attempts if the server always hangs', async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { retry: { maxAttempts: 3, attemptTimeoutMs: 1000 } },
-      receiver: { faults: [stall()] },
+      fakeApi: { faults: [stall()] },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 3 })
-    await pass(600_000)
-    expect(receiver.ledger.requests).toHaveLength(3)
+    await advanceTime(600_000)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
   })
 
   test.each([{ limit: 5 }, { retries: 5 }, { methods: ['post'] }, { statusCodes: [503] }])(
@@ -176,38 +176,38 @@ describe('deadlines and attempt limits', () => {
   )
 
   test('retries after a timeout', async () => {
-    const { billing, receiver } = setUp({ receiver: { faults: [stall({ attempt: 1 })] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [stall({ attempt: 1 })] } })
     const began = performance.now()
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeGreaterThanOrEqual(30_000)
     expect(performance.now() - began).toBeLessThan(31_000)
-    const [view] = await viewsOf(billing)
+    const [view] = await listAllEntries(billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear', why: 'timeout' })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   })
 
   test('applies the attempt timeout to the response body too', async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { retry: { attemptTimeoutMs: 500 } },
-      receiver: { faults: [stall({ attempt: 1, after: 'headers' })] },
+      fakeApi: { faults: [stall({ attempt: 1, after: 'headers' })] },
     })
     const began = performance.now()
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeGreaterThanOrEqual(500)
     expect(performance.now() - began).toBeLessThan(1100)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('times out even if fetch ignores its signal', async () => {
-    const { billing, receiver } = setUp({ client: { retry: { attemptTimeoutMs: 500, maxAttempts: 2 } } })
+    const { billing, fakeApi } = setUp({ client: { retry: { attemptTimeoutMs: 500, maxAttempts: 2 } } })
     let calls = 0
     const deaf = setUp({
       client: {
         retry: { attemptTimeoutMs: 500, maxAttempts: 2 },
         fetch: ((input: string, init: RequestInit) => {
           calls += 1
-          return calls === 1 ? new Promise<Response>(() => {}) : receiver.fetch(input, { ...init, signal: null })
+          return calls === 1 ? new Promise<Response>(() => {}) : fakeApi.fetch(input, { ...init, signal: null })
         }) as typeof fetch,
       },
     })
@@ -225,39 +225,39 @@ describe('deadlines and attempt limits', () => {
 
 describe('two callers of one entry', () => {
   test('share one retry loop, each with its own deadline', async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { retry: { attemptTimeoutMs: 5000, maxAttempts: 3 } },
-      receiver: { faults: [stall({ attempt: [1, 2] })] },
+      fakeApi: { faults: [stall({ attempt: [1, 2] })] },
     })
     const short = billing.charge(coffee, { ...order, deadlineMs: 1000 })
     const long = billing.charge(coffee, { ...order, deadlineMs: 50_000 })
     expect(await settled(short)).toMatchObject({ status: 'unknown', attempts: 1 })
     expect(await settled(long)).toMatchObject({ status: 'succeeded', attempts: 3 })
-    expect(receiver.ledger.requests).toHaveLength(3)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
   })
 
   test('a caller that joins during the last attempt adds its own attempts', async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { retry: { attemptTimeoutMs: 5000, maxAttempts: 1 } },
-      receiver: { faults: [loseResponse({ attempt: 1 }), stall({ attempt: 2 })] },
+      fakeApi: { faults: [loseResponse({ attempt: 1 }), stall({ attempt: 2 })] },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
     const second = billing.charge(coffee, order)
-    await pass(1000)
+    await advanceTime(1000)
     const third = billing.charge(coffee, order)
     expect(await settled(third)).toMatchObject({ status: 'succeeded', attempts: 3 })
     expect(await settled(second)).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.requests).toHaveLength(3)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
   })
 })
 
 test('uses no attempts while offline, and continues when the network returns', async () => {
   vi.stubGlobal('navigator', { onLine: false })
   try {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const asked = billing.charge(coffee, order)
-    await pass(30_000)
-    expect(receiver.ledger.requests).toHaveLength(0)
+    await advanceTime(30_000)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     vi.stubGlobal('navigator', { onLine: true })
     expect(await settled(asked)).toMatchObject({ status: 'succeeded', attempts: 1 })
   } finally {
@@ -268,12 +268,12 @@ test('uses no attempts while offline, and continues when the network returns', a
 test('defers a call that is offline until its deadline, with the reason', async () => {
   vi.stubGlobal('navigator', { onLine: false })
   try {
-    const { billing, receiver } = setUp()
+    const { billing, fakeApi } = setUp()
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({ status: 'deferred', attempts: 0, reason: 'offline' })
-    await quiet()
+    await flushPending()
     expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'deferred', reason: 'offline' })
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
   } finally {
     vi.unstubAllGlobals()
   }

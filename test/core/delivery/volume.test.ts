@@ -4,7 +4,7 @@ import type { BillingClient } from 'billonce'
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../support/length.ts'
-import { coffee, pass, quiet, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import { interceptJournal } from './fault-injection.ts'
 
 virtualTime()
@@ -31,11 +31,11 @@ describe('a server that accepts connections and never responds', () => {
       let open = 0
       let mostOpen = 0
       const world = setUp()
-      const billing = world.another({
+      const billing = world.anotherClient({
         concurrency: 4,
         retry: { attemptTimeoutMs: 20_000 },
         fetch: async (input, init) =>
-          isSilent ? await new Promise<never>(() => {}) : await world.receiver.fetch(input, init),
+          isSilent ? await new Promise<never>(() => {}) : await world.fakeApi.fetch(input, init),
       })
       billing.subscribe(({ type }) => {
         if (type === 'attempt-began') open += 1
@@ -44,11 +44,11 @@ describe('a server that accepts connections and never responds', () => {
       })
       const stop = how === 'with' ? billing.start() : () => {}
       expect(refusals(await queue(billing, 1, 300))).toEqual([])
-      await pass(300_000)
+      await advanceTime(300_000)
       expect(mostOpen).toBeLessThanOrEqual(4)
       isSilent = false
-      await pass(900_000)
-      expect(world.receiver.ledger.effects).toHaveLength(300)
+      await advanceTime(900_000)
+      expect(world.fakeApi.ledger.effects).toHaveLength(300)
       expect(mostOpen).toBeLessThanOrEqual(4)
       stop()
     },
@@ -61,47 +61,47 @@ test('sends a burst of background calls concurrently without start(), and then s
     if (call.method === 'listDeliverable') lists += 1
     return run()
   })
-  const { billing, receiver } = setUp({ journal, receiver: { latencyMs: 100 } })
+  const { billing, fakeApi } = setUp({ journal, fakeApi: { latencyMs: 100 } })
   await queue(billing, 1, 200)
   // Eight at a time would take 2.5 s, but concurrency starts lower.
-  await pass(5000)
-  expect(receiver.ledger.effects).toHaveLength(200)
-  await pass(60_000)
+  await advanceTime(5000)
+  expect(fakeApi.ledger.effects).toHaveLength(200)
+  await advanceTime(60_000)
   const listed = lists
-  await pass(600_000)
+  await advanceTime(600_000)
   expect(lists).toBe(listed)
 })
 
 test.each(casesOfRun([1, 5]))('does not treat a failure rate of %i percent as an outage', async (perCent) => {
   let requests = 0
-  const { receiver, another } = setUp({ receiver: { latencyMs: 20 } })
-  const billing = another({
+  const { fakeApi, anotherClient } = setUp({ fakeApi: { latencyMs: 20 } })
+  const billing = anotherClient({
     fetch: async (input, init) => {
       requests += 1
-      return requests % (100 / perCent) === 0 ? new Response('', { status: 503 }) : await receiver.fetch(input, init)
+      return requests % (100 / perCent) === 0 ? new Response('', { status: 503 }) : await fakeApi.fetch(input, init)
     },
   })
   await queue(billing, 1, 1000)
   // 1,000 requests of 20 ms, eight at a time, take 2.5 s. Failed ones add their own backoff.
-  await pass(10_000)
-  expect(receiver.ledger.effects).toHaveLength(1000)
+  await advanceTime(10_000)
+  expect(fakeApi.ledger.effects).toHaveLength(1000)
 })
 
 test('does not send older entries without start()', async () => {
-  const { another, receiver, billing } = setUp({ receiver: { faults: [loseRequest({ attempt: 1 })] } })
-  const before = another({ retry: { maxAttempts: 1 } })
+  const { anotherClient, fakeApi, billing } = setUp({ fakeApi: { faults: [loseRequest({ attempt: 1 })] } })
+  const before = anotherClient({ retry: { maxAttempts: 1 } })
   await settled(before.recordUsage(exports, { operationId: 'earlier' }))
-  await pass(10)
-  receiver.faults.clear()
+  await advanceTime(10)
+  fakeApi.faults.clear()
   await queue(billing, 1, 50)
-  await pass(600_000)
-  expect(receiver.ledger.effects).toHaveLength(50)
-  expect(await viewsOf(billing, { operationId: 'earlier' })).toMatchObject([{ state: 'sending' }])
+  await advanceTime(600_000)
+  expect(fakeApi.ledger.effects).toHaveLength(50)
+  expect(await listAllEntries(billing, { operationId: 'earlier' })).toMatchObject([{ state: 'sending' }])
 })
 
 describe('maxBacklog', () => {
   test('rejects a background call and stores nothing until an entry is delivered', async () => {
-    const { billing, receiver } = setUp({ client: { maxBacklog: 20 }, receiver: { faults: [status(503)] } })
+    const { billing, fakeApi } = setUp({ client: { maxBacklog: 20 }, fakeApi: { faults: [status(503)] } })
     const stop = billing.start()
     const refused = refusals(await queue(billing, 1, 50))
     expect(refused).toHaveLength(30)
@@ -109,34 +109,34 @@ describe('maxBacklog', () => {
       expect(error).toBeInstanceOf(BackpressureError)
       expect(error).toMatchObject({ code: 'ERR_BACKPRESSURE', limit: 20, sentByThisCall: false })
     }
-    expect(await viewsOf(billing)).toHaveLength(20)
-    receiver.faults.clear()
-    await pass(300_000)
-    expect(receiver.ledger.effects).toHaveLength(20)
+    expect(await listAllEntries(billing)).toHaveLength(20)
+    fakeApi.faults.clear()
+    await advanceTime(300_000)
+    expect(fakeApi.ledger.effects).toHaveLength(20)
     // Repeat the calls with the same operation IDs.
     expect(refusals(await queue(billing, 31, 50))).toEqual([])
-    await pass(300_000)
-    expect(receiver.ledger.effects).toHaveLength(40)
+    await advanceTime(300_000)
+    expect(fakeApi.ledger.effects).toHaveLength(40)
     stop()
   })
 
   test('does not apply to existing entries or to foreground calls', async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { maxBacklog: 1 },
-      receiver: { faults: [status(503, { times: 5 })] },
+      fakeApi: { faults: [status(503, { times: 5 })] },
     })
     await queue(billing, 1, 1)
     expect(refusals(await queue(billing, 2, 2))).toHaveLength(1)
     expect(await queue(billing, 1, 1)).toMatchObject([{ status: 'fulfilled', value: { status: 'queued' } }])
     expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
-    await pass(300_000)
-    expect(receiver.ledger.effects).toHaveLength(2)
+    await advanceTime(300_000)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test("counts other clients' entries, but not those of another scope", async () => {
-    const { billing, another } = setUp({ client: { maxBacklog: 10 }, receiver: { faults: [status(503)] } })
-    await queue(another({ scope: 'org_7/test' }), 1, 10)
-    await queue(another(), 11, 18)
+    const { billing, anotherClient } = setUp({ client: { maxBacklog: 10 }, fakeApi: { faults: [status(503)] } })
+    await queue(anotherClient({ scope: 'org_7/test' }), 1, 10)
+    await queue(anotherClient(), 11, 18)
     expect(refusals(await queue(billing, 21, 30))).toHaveLength(8)
   })
 
@@ -146,28 +146,28 @@ describe('maxBacklog', () => {
       if (call.method === 'countOpen') counts += 1
       return run()
     })
-    const { billing } = setUp({ journal, client: { maxBacklog: 500 }, receiver: { faults: [status(503)] } })
+    const { billing } = setUp({ journal, client: { maxBacklog: 500 }, fakeApi: { faults: [status(503)] } })
     await queue(billing, 1, 1)
-    await pass(100)
+    await advanceTime(100)
     const before = counts
     for (let number = 2; number <= 1000; number += 10) await queue(billing, number, number + 9)
     expect(counts - before).toBeLessThan(20)
-    expect((await viewsOf(billing)).length).toBe(500)
+    expect((await listAllEntries(billing)).length).toBe(500)
   })
 })
 
 test('a full background queue does not delay a foreground call', async () => {
   const world = setUp()
-  const billing = world.another({
+  const billing = world.anotherClient({
     fetch: async (input, init) => {
       const request = new Request(input, init)
       if (request.url.endsWith('usage')) return await new Promise<never>(() => {})
-      return await world.receiver.fetch(request)
+      return await world.fakeApi.fetch(request)
     },
   })
   const stop = billing.start()
   await queue(billing, 1, 100)
-  await pass(1000)
+  await advanceTime(1000)
   const began = performance.now()
   expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
   expect(performance.now() - began).toBeLessThan(1000)
@@ -176,36 +176,36 @@ test('a full background queue does not delay a foreground call', async () => {
 
 describe('close()', () => {
   const slow = async (): Promise<ReturnType<typeof setUp>> => {
-    const world = setUp({ receiver: { latencyMs: 10_000 } })
+    const world = setUp({ fakeApi: { latencyMs: 10_000 } })
     await queue(world.billing, 1, 30)
-    await quiet()
+    await flushPending()
     return world
   }
 
   test('waits for requests in flight and starts no new ones', async () => {
-    const { billing, receiver } = await slow()
+    const { billing, fakeApi } = await slow()
     const began = performance.now()
     await settled(billing.close())
     expect(performance.now() - began).toBeLessThanOrEqual(10_000)
-    const { effects } = receiver.ledger
+    const { effects } = fakeApi.ledger
     expect(effects.length).toBeGreaterThan(0)
     expect(effects.length).toBeLessThanOrEqual(8)
-    await pass(600_000)
-    expect(receiver.ledger.requests).toHaveLength(effects.length)
+    await advanceTime(600_000)
+    expect(fakeApi.ledger.requests).toHaveLength(effects.length)
   })
 
   test('waits no longer than withinMs, and the next start delivers the rest once', async () => {
-    const { billing, another, receiver } = await slow()
+    const { billing, anotherClient, fakeApi } = await slow()
     const began = performance.now()
     await settled(billing.close({ withinMs: 2000 }))
     expect(performance.now() - began).toBe(2000)
-    expect(receiver.ledger.effects.length).toBeLessThanOrEqual(8)
+    expect(fakeApi.ledger.effects.length).toBeLessThanOrEqual(8)
     await expect(billing.recordUsage(exports, { operationId: 'late' })).rejects.toMatchObject({
       code: 'ERR_CLIENT_CLOSED',
     })
-    const stop = another().start()
-    await pass(900_000)
-    expect(receiver.ledger.effects).toHaveLength(30)
+    const stop = anotherClient().start()
+    await advanceTime(900_000)
+    expect(fakeApi.ledger.effects).toHaveLength(30)
     stop()
   })
 

@@ -38,7 +38,7 @@ async function damaged(edit: string) {
   const db = new DatabaseSync(path)
   db.exec(`UPDATE entries SET ${edit}`)
   db.close()
-  const billing = world.another({ fetch: world.receiver.fetch })
+  const billing = world.anotherClient({ fetch: world.fakeApi.fetch })
   return { ...world, billing, key, countCalls: () => calls }
 }
 
@@ -51,7 +51,7 @@ test.each(
     'entry = substr(entry, 1, 200)',
   ]),
 )('reports a damaged row and sends nothing after UPDATE entries SET %s', async (edit) => {
-  const { billing, receiver, key, countCalls } = await damaged(edit)
+  const { billing, fakeApi, key, countCalls } = await damaged(edit)
   const left = new Promise((resolve) => {
     billing.subscribe((event) => event.type === 'left-alone' && resolve(event))
   })
@@ -75,5 +75,5 @@ test.each(
     const refused = { code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'damaged', sentByThisCall: false }
     await expect(call(), name).rejects.toMatchObject({ ...refused, message: expect.stringContaining(key) as string })
   }
-  expect(receiver.ledger.requests).toHaveLength(0)
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })

@@ -300,7 +300,7 @@ describe('a lost connection', () => {
 
   test('charges once and returns the receipt if site data is cleared during the charge', async () => {
     const name = newName()
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     let isCleared: Promise<void> | undefined
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
@@ -308,7 +308,7 @@ describe('a lost connection', () => {
       credentials: {},
       journal: openJournal(name),
       async fetch(...request) {
-        const reply = await receiver.fetch(...request)
+        const reply = await fakeApi.fetch(...request)
         await (isCleared ??= deleteDatabase(name))
         return reply
       },
@@ -318,7 +318,7 @@ describe('a lost connection', () => {
     expect(await pay()).toMatchObject({ status: 'succeeded', source: 'receiver', receipt: { amount: 1250 } })
     expect(await pay()).toMatchObject({ status: 'succeeded', source: 'receiver', durable: true })
     expect(await pay()).toMatchObject({ status: 'succeeded', source: 'journal' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
     await billing.close()
   })
 

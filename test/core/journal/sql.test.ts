@@ -78,10 +78,10 @@ describe('when the database fails', () => {
   })
 
   test('a charge is sent once although every database write loses a response', async () => {
-    const { billing, receiver } = setUp({ journal: sqlJournal(loseEachResponseOnce(createNodeDriver())) })
+    const { billing, fakeApi } = setUp({ journal: sqlJournal(loseEachResponseOnce(createNodeDriver())) })
     const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
     expect(outcome).toMatchObject({ status: 'succeeded', durable: true })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('an order is paid and fulfilled once although every database write loses a response', async () => {
@@ -177,10 +177,10 @@ describe('when the database fails', () => {
     const database = new DatabaseSync(':memory:')
     await sqlJournal(createNodeDriver(database)).countOpen()
     database.exec(sql)
-    const { billing, receiver } = setUp({ journal: sqlJournal(createNodeDriver(database)) })
+    const { billing, fakeApi } = setUp({ journal: sqlJournal(createNodeDriver(database)) })
     const charging = billing.charge({ ...coffee, description: 'x'.repeat(9000) }, { operationId: 'order-1' })
     await expect(settled(charging)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault })
-    expect(receiver.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
   })
 
   test('an error keeps the reason of the driver, but not the values that it quotes', async () => {

@@ -37,20 +37,20 @@ afterEach(() => {
 const coffee = { amount: 450, currency: 'eur' } as const
 
 function setUp(make = createBillingClient, journalOf = sqliteJournal) {
-  const receiver = createFakeApi({ faults: [status(503, { request: 2 })] })
+  const fakeApi = createFakeApi({ faults: [status(503, { request: 2 })] })
   const journal = journalOf({ path: join(folder, 'journal.sqlite') })
-  const billing = make({ baseUrl: 'https://api.test', scope: 'shop/test', journal, fetch: receiver.fetch })
-  return { receiver, journal, billing }
+  const billing = make({ baseUrl: 'https://api.test', scope: 'shop/test', journal, fetch: fakeApi.fetch })
+  return { fakeApi, journal, billing }
 }
 
 /** Makes one charge that succeeds at once, and one that is retried after a delay. */
-async function expectToWork({ receiver, journal, billing }: ReturnType<typeof setUp>): Promise<void> {
+async function expectToWork({ fakeApi, journal, billing }: ReturnType<typeof setUp>): Promise<void> {
   expect(await billing.charge(coffee, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', durable: true })
   const charging = billing.charge(coffee, { operationId: 'order-2' })
   // `vi.waitFor` advances the fake timers before each check.
-  await vi.waitFor(() => expect(receiver.ledger.requests).toHaveLength(3), { timeout: 10_000 })
+  await vi.waitFor(() => expect(fakeApi.ledger.requests).toHaveLength(3), { timeout: 10_000 })
   expect(await charging).toMatchObject({ status: 'succeeded', durable: true })
-  expect(receiver.ledger.effects).toHaveLength(2)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
   await billing.close()
   await journal.close()
 }
@@ -85,8 +85,8 @@ test('works with queueMicrotask faked as well', async () => {
 
 test("uses the faked date as the journal's creation time", async () => {
   vi.useFakeTimers({ toFake: [...TIMERS], now: new Date('2024-02-01T12:00:00Z') })
-  const { billing, journal, receiver } = setUp()
-  receiver.faults.add(status(401))
+  const { billing, journal, fakeApi } = setUp()
+  fakeApi.faults.add(status(401))
   await journal.countOpen()
   vi.setSystemTime(new Date('2024-02-01T12:00:05Z'))
   const usage = { meter: 'calls', quantity: 1, occurredAt: new Date() }

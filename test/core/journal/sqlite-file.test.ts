@@ -516,12 +516,12 @@ describe('an open journal', () => {
 
   test('skips an entry of a newer format and still delivers the others', async () => {
     const journal = open()
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const billing = createBillingClient({
       baseUrl: 'https://api.example.com',
       scope: 'org_1/test',
       journal,
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
     })
     for (const operationId of ['newer', 'ours'])
       await journal.insert(sampleEntry({ operationId, namedAtMs: Date.now() }), [])
@@ -530,7 +530,7 @@ describe('an open journal', () => {
     expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1, unreadable: 1 })
     const again = billing.charge({ amount: 1250, currency: 'eur' }, { operationId: 'newer' })
     await expect(again).rejects.toMatchObject({ fault: 'newer-format', sentByThisCall: false })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     const db = new DatabaseSync(path, { readOnly: true })
     expect(db.prepare("SELECT entry FROM entries WHERE operation_id = 'newer'").get()).toEqual({ entry: text })
     db.close()

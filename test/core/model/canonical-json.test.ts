@@ -117,8 +117,8 @@ describe('JSON input', () => {
   /** As reactive frameworks do it: each object behind a proxy, made when it is reached. */
   const reactive = <T extends object>(target: T): T =>
     new Proxy(target, {
-      get: (of, name, receiver) => {
-        const value: unknown = Reflect.get(of, name, receiver)
+      get: (of, name, fakeApi) => {
+        const value: unknown = Reflect.get(of, name, fakeApi)
         return typeof value === 'object' && value !== null ? reactive(value) : value
       },
     })

@@ -340,8 +340,8 @@ describe('a custom idempotency key', () => {
   test('cannot be reused for the next revision', () => {
     const before = entry(1, WAYS.rejected, { key })
     expect(conflictOf([before], wanted({ revision: 2, idempotencyKey: key })).fields).toContain('idempotencyKey')
-    const another = 'migrated-2' as IdempotencyKey
-    expect(decideOpening([before], wanted({ revision: 2, idempotencyKey: another }), NOW_MS)).toEqual({
+    const anotherClient = 'migrated-2' as IdempotencyKey
+    expect(decideOpening([before], wanted({ revision: 2, idempotencyKey: anotherClient }), NOW_MS)).toEqual({
       kind: 'open',
       revision: 2,
     })

@@ -11,14 +11,14 @@ virtualTime()
 const createForeignDate = (atMs: number): Date => runInNewContext(`new Date(${atMs})`)
 
 test('sends a Date of another realm as occurredAt and in metadata', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   const at = createForeignDate(Date.now())
   await settled(
     billing.recordUsage({ meter: 'pages', quantity: 2, occurredAt: at, metadata: { at } }, { operationId: 'job-1' }),
   )
 
   const iso = at.toISOString()
-  expect(receiver.ledger.effects).toMatchObject([{ params: { occurredAt: iso, metadata: { at: iso } } }])
+  expect(fakeApi.ledger.effects).toMatchObject([{ params: { occurredAt: iso, metadata: { at: iso } } }])
 })
 
 test('reads it as createdAt, unless it is invalid', () => {

@@ -2,12 +2,12 @@
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import { coffee, pass, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
 function startWorker(isBroken: (body: string) => boolean) {
-  const { billing, events } = setUp({ receiver: { faults: [status(502, { when: ({ body }) => isBroken(body) })] } })
+  const { billing, events } = setUp({ fakeApi: { faults: [status(502, { when: ({ body }) => isBroken(body) })] } })
   let count = 0
   const getOptions = () => ({ operationId: `write-${(count += 1)}`, background: true }) as const
   billing.start()
@@ -39,10 +39,10 @@ test('charges are billed within five minutes while the usage route is down', asy
 test('bills new charges within two minutes beside a long backlog of the broken route', async () => {
   const worker = startWorker((body) => body.includes('pages'))
   for (let n = 0; n < 1500; n += 1) await worker.record('c1')
-  await pass(MINUTE_MS)
+  await advanceTime(MINUTE_MS)
 
   for (let n = 0; n < 5; n += 1) await worker.charge()
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   expect(await worker.stop()).toHaveLength(5)
 })
 
@@ -50,20 +50,20 @@ test('bills older usage within five minutes while the charge route is down', asy
   const worker = startWorker((body) => !body.includes('pages'))
   await Promise.all(Array.from({ length: 200 }, (_, n) => (n < 100 ? worker.record('c1') : worker.charge())))
 
-  await pass(5 * MINUTE_MS)
+  await advanceTime(5 * MINUTE_MS)
   expect(await worker.stop()).toHaveLength(100)
 })
 
 test('finds charges behind 2,000 newer writes of the broken route', { tags: 'full' }, async () => {
   const worker = startWorker((body) => body.includes('pages'))
   for (let n = 0; n < 2050; n += 1) await (n >= 20 && n < 50 ? worker.charge() : worker.record('c1'))
-  await pass(5 * MINUTE_MS)
+  await advanceTime(5 * MINUTE_MS)
   expect(await worker.stop()).toHaveLength(30)
 })
 
 test('while five of 20 customers fail, bills the others within 15 minutes', { tags: 'full' }, async () => {
   const worker = startWorker((body) => /"c(0|4|9|14|19)"/.test(body))
   for (let n = 0; n < 2000; n += 1) await worker.record(`c${Math.floor(n / 100)}`)
-  await pass(15 * MINUTE_MS)
+  await advanceTime(15 * MINUTE_MS)
   expect(await worker.stop()).toHaveLength(1500)
 })

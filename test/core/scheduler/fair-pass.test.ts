@@ -7,7 +7,7 @@ import { status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
@@ -15,23 +15,23 @@ virtualTime()
 describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
   /** 48 events that always get a 500, and a good one behind them. With tenants, each is in a scope of its own. */
   async function setUpBacklog(latencyMs = 10) {
-    const world = setUp({ receiver: { latencyMs } })
-    const { another, journal, receiver } = world
+    const world = setUp({ fakeApi: { latencyMs } })
+    const { anotherClient, journal, fakeApi } = world
     let isDown = true
-    receiver.faults.add(status(500, { when: ({ body }) => isDown || body.includes('broken') }))
+    fakeApi.faults.add(status(500, { when: ({ body }) => isDown || body.includes('broken') }))
     for (let n = 0; n <= 48; n += 1) {
-      const web = another({ retry: { maxAttempts: 1 }, scope: kind === 'client' ? SCOPE : `org_${n + 10}` })
+      const web = anotherClient({ retry: { maxAttempts: 1 }, scope: kind === 'client' ? SCOPE : `org_${n + 10}` })
       await settled(web.recordUsage({ meter: n < 48 ? 'broken' : 'good', quantity: 1 }, { operationId: `job-${n}` }))
     }
     isDown = false
-    await pass(10 * MINUTE_MS)
-    const before = receiver.ledger.requests.length
+    await advanceTime(10 * MINUTE_MS)
+    const before = fakeApi.ledger.requests.length
     /** Starts a new process. */
-    const launch = (fetch: BillingClientOptions['fetch'] = receiver.fetch) =>
+    const launch = (fetch: BillingClientOptions['fetch'] = fakeApi.fetch) =>
       kind === 'client'
-        ? another({ fetch })
+        ? anotherClient({ fetch })
         : createTenants({ baseUrl: BASE_URL, journal, fetch, credentials: ({ scope }) => ({ scope, headers: {} }) })
-    return { receiver, launch, listKeys: () => receiver.ledger.requests.slice(before).map(({ key }) => key) }
+    return { fakeApi, launch, listKeys: () => fakeApi.ledger.requests.slice(before).map(({ key }) => key) }
   }
 
   test('tries every entry once before it retries any, and still makes all attempts', async () => {
@@ -45,31 +45,31 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
     ['is killed', 3, () => new Promise<never>(() => {})],
     ['makes fetch throw', 4, () => Promise.reject(new Error('Too many subrequests.'))],
   ])('that %s after 20 requests is continued by the next process', async (_name, runs, cutOff) => {
-    const { launch, receiver } = await setUpBacklog()
-    for (let run = 0; run < runs + 1 && receiver.ledger.effects.length === 0; run += 1) {
+    const { launch, fakeApi } = await setUpBacklog()
+    for (let run = 0; run < runs + 1 && fakeApi.ledger.effects.length === 0; run += 1) {
       let left = 20
-      const process = launch((input, init) => (left-- > 0 ? receiver.fetch(input, init) : cutOff()))
+      const process = launch((input, init) => (left-- > 0 ? fakeApi.fetch(input, init) : cutOff()))
       await settled(process.resume({ timeLimitMs: 600 }))
       await settled(process.close({ withinMs: 0 }))
-      await pass(5 * MINUTE_MS)
+      await advanceTime(5 * MINUTE_MS)
     }
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('whose fetch throws after 5 requests gets past entries that always hang', { tags: 'full' }, async () => {
-    const { launch, receiver } = await setUpBacklog()
-    for (let run = 0; run < 30 && receiver.ledger.effects.length === 0; run += 1) {
+    const { launch, fakeApi } = await setUpBacklog()
+    for (let run = 0; run < 30 && fakeApi.ledger.effects.length === 0; run += 1) {
       let left = 5
       const process = launch(async (input, init) => {
         if (left-- <= 0) throw new Error('Too many subrequests.')
-        const response = await receiver.fetch(input, init)
+        const response = await fakeApi.fetch(input, init)
         return response.ok ? response : await new Promise<never>(() => {})
       })
       await settled(process.resume({ timeLimitMs: 20_000 }))
       await settled(process.close({ withinMs: 0 }))
-      await pass(5 * MINUTE_MS)
+      await advanceTime(5 * MINUTE_MS)
     }
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each<[string, () => ResumeOptions]>([
@@ -83,14 +83,14 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
       },
     ],
   ])('ends with its %s, counts what is left, and starts no more requests', async (_name, getOptions) => {
-    const { launch, listKeys, receiver } = await setUpBacklog(1000)
+    const { launch, listKeys, fakeApi } = await setUpBacklog(1000)
     const beganAtMs = performance.now()
     const summary: ResumeSummary = await settled(launch().resume(getOptions()))
     expect(performance.now() - beganAtMs).toBeLessThanOrEqual(2500)
-    const succeeded = receiver.ledger.effects.length
+    const succeeded = fakeApi.ledger.effects.length
     expect(summary).toMatchObject({ total: 49, succeeded, waiting: 49 - succeeded, failed: 0 })
     const sent = listKeys().length
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(listKeys()).toHaveLength(sent)
   })
 
@@ -102,13 +102,13 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
 })
 
 test('the time limit holds while the journal hangs', async () => {
-  const { another, billing, journal } = setUp({ receiver: { faults: [status(503)] } })
+  const { anotherClient, billing, journal } = setUp({ fakeApi: { faults: [status(503)] } })
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
   for (const method of ['countOpen', 'listDeliverable', 'replace']) {
     const hung = interceptJournal(journal, (call, run) => (call.method === method ? new Promise(() => {}) : run()))
     const beganAtMs = performance.now()
     const result = await settled(
-      another({ journal: hung })
+      anotherClient({ journal: hung })
         .resume({ timeLimitMs: 3000 })
         .catch((error: unknown) => error),
     )
@@ -118,8 +118,8 @@ test('the time limit holds while the journal hangs', async () => {
 })
 
 test('a pass that always reaches its limit still looks up unknown entries', async () => {
-  const { billing, receiver } = setUp({
-    receiver: { latencyMs: 1000, faults: [status(500, { when: ({ body }) => body.includes('broken') })] },
+  const { billing, fakeApi } = setUp({
+    fakeApi: { latencyMs: 1000, faults: [status(500, { when: ({ body }) => body.includes('broken') })] },
     client: {
       concurrency: 1,
       dialect: standard({ lookUp: { path: ({ key }) => `v1/operations/${key}` } }),
@@ -130,30 +130,30 @@ test('a pass that always reaches its limit still looks up unknown entries', asyn
   for (let n = 0; n < 5; n += 1)
     await settled(billing.recordUsage({ meter: 'broken', quantity: 1 }, { operationId: `job-${n}` }))
   expect(await settled(billing.resume({ timeLimitMs: 2500 }))).toMatchObject({ waiting: 5, lookUps: { total: 1 } })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('skipOpenBatches leaves a batch that is still collecting', async () => {
-  const { another, billing, receiver } = setUp()
+  const { anotherClient, billing, fakeApi } = setUp()
   await settled(meter(billing, 'exports').add(1))
   await settled(billing.close())
   const beganAtMs = performance.now()
-  expect(await settled(another().resume({ skipOpenBatches: true }))).toMatchObject({ total: 1, waiting: 1 })
-  expect([performance.now() - beganAtMs, receiver.ledger.requests.length]).toEqual([0, 0])
-  expect(await settled(another().resume())).toMatchObject({ succeeded: 1 })
+  expect(await settled(anotherClient().resume({ skipOpenBatches: true }))).toMatchObject({ total: 1, waiting: 1 })
+  expect([performance.now() - beganAtMs, fakeApi.ledger.requests.length]).toEqual([0, 0])
+  expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
 })
 
 test('a background call without start() reads only its own entry, also to retry it', async () => {
-  const { another, journal, receiver } = setUp()
+  const { anotherClient, journal, fakeApi } = setUp()
   await settled(
-    another({ credentials: () => ({ scope: 'nobody', headers: {} }) }).charge(coffee, { operationId: 'old' }),
+    anotherClient({ credentials: () => ({ scope: 'nobody', headers: {} }) }).charge(coffee, { operationId: 'old' }),
   )
   const methods = new Set<string>()
   const watched = interceptJournal(journal, ({ method }, run) => (methods.add(method), run()))
-  receiver.faults.add(status(503, { attempt: 1 }))
-  await another({ journal: watched }).charge(coffee, { operationId: 'new', background: true })
-  await pass(MINUTE_MS)
-  expect([receiver.ledger.requests.length, receiver.ledger.effects.length]).toEqual([2, 1])
+  fakeApi.faults.add(status(503, { attempt: 1 }))
+  await anotherClient({ journal: watched }).charge(coffee, { operationId: 'new', background: true })
+  await advanceTime(MINUTE_MS)
+  expect([fakeApi.ledger.requests.length, fakeApi.ledger.effects.length]).toEqual([2, 1])
   expect([...methods].sort()).toEqual(['get', 'insert', 'replace'])
 })
 
@@ -163,7 +163,7 @@ test.each([60_000, 700])(
     const { billing } = setUp({
       journal: slowJournal(memoryJournal(), 150),
       client: { retry: { maxAttempts: 1 } },
-      receiver: { faults: [status(429)] },
+      fakeApi: { faults: [status(429)] },
     })
     expect(await settled(billing.charge(coffee, { operationId: 'order-1', deadlineMs }))).toMatchObject({
       status: 'deferred',
@@ -172,9 +172,9 @@ test.each([60_000, 700])(
 )
 
 test('tenants send within the time limit although the backlog takes longer to list', async () => {
-  const { another, journal, receiver } = setUp()
+  const { anotherClient, journal, fakeApi } = setUp()
   for (const scope of ['org_1', 'org_2']) {
-    const web = another({ scope, credentials: () => ({ scope: 'nobody', headers: {} }) })
+    const web = anotherClient({ scope, credentials: () => ({ scope: 'nobody', headers: {} }) })
     for (let n = 0; n < 20; n += 1)
       await web.recordUsage({ meter: 'chat', quantity: 1 }, { operationId: `job-${n}`, background: true })
     await settled(web.close())
@@ -188,9 +188,9 @@ test('tenants send within the time limit although the backlog takes longer to li
       ),
       150,
     ),
-    fetch: receiver.fetch,
+    fetch: fakeApi.fetch,
     credentials: ({ scope }) => ({ scope, headers: {} }),
   })
   await settled(tenants.resume({ timeLimitMs: 8000 }))
-  expect(receiver.ledger.effects).toHaveLength(40)
+  expect(fakeApi.ledger.effects).toHaveLength(40)
 })

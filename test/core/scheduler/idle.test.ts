@@ -4,7 +4,7 @@ import type { JournalEntry } from 'billonce/extend'
 import { stall, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 import type { Page } from '../delivery/fake-page.ts'
@@ -89,7 +89,7 @@ test.each(Object.entries(settings))('%s', async (_name, { journal, fault, meanwh
   await inPage(async (page) => {
     const world = setUp()
     await leaveCharges(world, page)
-    if (fault) world.receiver.faults.add(fault())
+    if (fault) world.fakeApi.faults.add(fault())
     let calls = 0
     const counted = interceptJournal(world.journal, (call, run) => {
       calls += 1
@@ -97,7 +97,7 @@ test.each(Object.entries(settings))('%s', async (_name, { journal, fault, meanwh
       if (calls > MOST_CALLS) return new Promise(() => {})
       return journal ? journal(call, run) : run()
     })
-    const stop = world.another({ journal: counted }).start()
+    const stop = world.anotherClient({ journal: counted }).start()
     for (let step = 0; step < 600; step += 1) {
       meanwhile?.(page, step)
       await vi.advanceTimersByTimeAsync(100)
@@ -112,54 +112,54 @@ test('an entry whose updates always hit a version conflict does not block the ot
   await inPage(async (page) => {
     const world = setUp()
     await leaveCharges(world, page)
-    const [stuck] = await viewsOf(world.another())
+    const [stuck] = await listAllEntries(world.anotherClient())
     const journal = interceptJournal(world.journal, ({ method, args, number }, run) => {
       const isStuck = method === 'replace' && (args[0] as JournalEntry).key === stuck?.key
       if (isStuck) return number > 10 * MOST_CALLS ? new Promise(() => {}) : Promise.resolve(false)
       return run()
     })
-    const stop = world.another({ journal }).start()
-    await pass(15_000)
-    expect(world.receiver.ledger.effects).toHaveLength(19)
+    const stop = world.anotherClient({ journal }).start()
+    await advanceTime(15_000)
+    expect(world.fakeApi.ledger.effects).toHaveLength(19)
     stop()
   })
 })
 
 test('setting the clock back does not stall the backlog', async () => {
   await inPage(async (page) => {
-    const world = setUp({ receiver: { faults: [status(503)] } })
+    const world = setUp({ fakeApi: { faults: [status(503)] } })
     await leaveCharges(world, page)
-    const stop = world.another().start()
-    await pass(60_000)
+    const stop = world.anotherClient().start()
+    await advanceTime(60_000)
     vi.setSystemTime(Date.now() - 50 * 60_000)
-    world.receiver.faults.clear()
-    await pass(5 * 60_000)
-    expect(world.receiver.ledger.effects).toHaveLength(20)
+    world.fakeApi.faults.clear()
+    await advanceTime(5 * 60_000)
+    expect(world.fakeApi.ledger.effects).toHaveLength(20)
     stop()
   })
 })
 
 test('does not poll the journal rapidly for calls queued behind a hanging request', async () => {
-  const world = setUp({ receiver: { faults: [stall({ request: 1 })] } })
+  const world = setUp({ fakeApi: { faults: [stall({ request: 1 })] } })
   let calls = 0
   const journal = interceptJournal(world.journal, (_call, run) => {
     calls += 1
     return run()
   })
-  const billing = world.another({ journal })
+  const billing = world.anotherClient({ journal })
   const stop = billing.start()
-  await pass(1000)
+  await advanceTime(1000)
   const queued = Array.from({ length: 100 }, (_, number) =>
     billing.charge(coffee, { operationId: `order-${number}`, background: true }),
   )
-  await pass(1000)
+  await advanceTime(1000)
   await Promise.all(queued)
   calls = 0
-  await pass(20_000)
+  await advanceTime(20_000)
   expect(calls).toBeLessThan(10)
   // The hanging attempt times out, and the others are sent.
-  await pass(60_000)
-  expect(world.receiver.ledger.effects).toHaveLength(100)
+  await advanceTime(60_000)
+  expect(world.fakeApi.ledger.effects).toHaveLength(100)
   stop()
 })
 
@@ -170,7 +170,7 @@ test('keyless writes that are held after a 429 wait for the next poll', async ()
   const billed: number[] = []
   let network: 'limited' | 'silent' | 'up' = 'limited'
   let calls = 0
-  const billing = world.another({
+  const billing = world.anotherClient({
     dialect: standard({ withoutKey: ['usage'] }),
     operationIds: 'local',
     journal: interceptJournal(world.journal, (_call, run) => {
@@ -192,21 +192,21 @@ test('keyless writes that are held after a 429 wait for the next poll', async ()
 
   // After two failed writes, the pause seldom lets a held one test the network.
   network = 'silent'
-  await pass(20 * POLL_MS)
+  await advanceTime(20 * POLL_MS)
   await record(WRITES + 1)
   await record(WRITES + 2)
   calls = 0
   const stop = billing.start()
-  await pass(60 * POLL_MS)
+  await advanceTime(60 * POLL_MS)
   expect(calls).toBeLessThan(60 * 2 * WRITES)
 
-  const held = await viewsOf(billing, { states: ['pending'] })
+  const held = await listAllEntries(billing, { states: ['pending'] })
   expect(held.length).toBeGreaterThan(WRITES / 2)
 
   // The response to a call ends the pause.
   network = 'up'
   await record(WRITES + 3)
-  await pass(4 * POLL_MS)
+  await advanceTime(4 * POLL_MS)
   expect(new Set(billed)).toEqual(new Set([WRITES + 3, ...held.map(({ quantity }) => quantity)]))
   expect(billed).toHaveLength(held.length + 1)
   stop()

@@ -4,7 +4,7 @@ import { postgresJournal } from 'billonce/postgres'
 import { createTenants } from 'billonce/tenants'
 import { status } from 'billonce/testing'
 import { beforeEach, describe, expect, test } from 'vitest'
-import { BASE_URL, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { BASE_URL, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 const MINUTE_MS = 60_000
 const SCOPES = ['a/test', 'b/test', 'c/test']
@@ -31,10 +31,10 @@ async function setUpWorker(kind: 'clients' | 'tenants') {
       return (...args: unknown[]): unknown => database.fault?.(String(name)) ?? member.apply(store, args)
     },
   })
-  const { another, receiver } = setUp({ journal, receiver: { faults: [status(503)] } })
+  const { anotherClient, fakeApi } = setUp({ journal, fakeApi: { faults: [status(503)] } })
 
   for (const scope of SCOPES) {
-    const producer = another({ scope })
+    const producer = anotherClient({ scope })
     await settled(producer.recordUsage({ meter: 'pages', quantity: 1 }, { operationId: 'job-1', background: true }))
     await settled(producer.close())
   }
@@ -42,12 +42,12 @@ async function setUpWorker(kind: 'clients' | 'tenants') {
   const start = () => {
     const workers =
       kind === 'clients'
-        ? [...SCOPES, 'idle/test'].map((scope) => another({ scope }))
+        ? [...SCOPES, 'idle/test'].map((scope) => anotherClient({ scope }))
         : [
             createTenants({
               baseUrl: BASE_URL,
               journal,
-              fetch: receiver.fetch,
+              fetch: fakeApi.fetch,
               credentials: ({ scope }) => ({ scope, headers: {} }),
             }),
           ]
@@ -56,12 +56,12 @@ async function setUpWorker(kind: 'clients' | 'tenants') {
   }
   const runFor = (minutes: number, fault?: typeof database.fault): Promise<void> => {
     database.fault = fault
-    return pass(minutes * MINUTE_MS)
+    return advanceTime(minutes * MINUTE_MS)
   }
 
   const close = start()
   await runFor(1.1)
-  return { receiver, start, close, runFor }
+  return { fakeApi, start, close, runFor }
 }
 
 describe.for(['clients', 'tenants'] as const)('%s on one journal', (kind) => {
@@ -69,15 +69,15 @@ describe.for(['clients', 'tenants'] as const)('%s on one journal', (kind) => {
     ['timeout', hang],
     ['unavailable', refuse],
   ] as const)('log each outage once, and deliver afterwards (%s)', async ([name, fault]) => {
-    const { receiver, runFor } = await setUpWorker(kind)
+    const { fakeApi, runFor } = await setUpWorker(kind)
     const line = expect.stringContaining(`cannot read its journal (${name})`)
 
     await runFor(120, fault)
     expect(lines).toEqual([line])
 
-    receiver.faults.clear()
+    fakeApi.faults.clear()
     await runFor(20)
-    expect(receiver.ledger.effects).toHaveLength(3)
+    expect(fakeApi.ledger.effects).toHaveLength(3)
 
     await runFor(10, fault)
     expect(lines).toEqual([line, line])
@@ -131,6 +131,6 @@ test('the log names the settings that a blocked pg pool lacks', async () => {
   const pool = { connect: hang, options: {}, waitingCount: 1 }
   setUp({ journal: postgresJournal({ pool, schema: 'billonce' }) }).billing.start()
 
-  await pass(5 * MINUTE_MS)
+  await advanceTime(5 * MINUTE_MS)
   expect(lines).toEqual([expect.stringContaining('connectionTimeoutMillis')])
 })

@@ -1,12 +1,12 @@
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import { pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
 test('attempts charges that would expire during a backoff, and bills them after the outage', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
   const options = { background: true, sendBeforeMs: MINUTE_MS }
   billing.start()
 
@@ -14,9 +14,9 @@ test('attempts charges that would expire during a backoff, and bills them after 
     billing.charge({ amount: 500, currency: 'eur', customer: 'cus_1' }, { ...options, operationId: `order-${order}` }),
   )
   await settled(Promise.all(calls))
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
 
-  receiver.faults.clear()
-  await pass(10 * MINUTE_MS)
-  expect(receiver.ledger.effects).toHaveLength(20)
+  fakeApi.faults.clear()
+  await advanceTime(10 * MINUTE_MS)
+  expect(fakeApi.ledger.effects).toHaveLength(20)
 })

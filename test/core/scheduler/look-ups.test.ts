@@ -12,7 +12,15 @@ import { LookUpSchedule } from '../../../src/core/scheduler/background/look-ups.
 import { byKey, cardDialect, CardProvider } from '../../support/card-provider.ts'
 import { loseResponse, respondWith } from '../../support/providers/index.ts'
 import { isFull } from '../../support/length.ts'
-import { coffee, pass, settled, setUp as setUpWorld, viewsOf, virtualTime, vouch } from '../../support/world.ts'
+import {
+  coffee,
+  advanceTime,
+  settled,
+  setUp as setUpWorld,
+  listAllEntries,
+  virtualTime,
+  recordNotApplied,
+} from '../../support/world.ts'
 
 virtualTime()
 
@@ -79,11 +87,11 @@ describe('start()', () => {
       const { charge, connect, handled, options, provider } = setUp()
       const tenants = createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
       onTestFinished((who === 'tenants' ? tenants : connect()).start())
-      await pass(70_000)
+      await advanceTime(70_000)
       await charge('3ds')
-      await pass(ageMs)
+      await advanceTime(ageMs)
       provider.end('paid')
-      await pass(Math.max(2 * MINUTE_MS, ageMs / 2))
+      await advanceTime(Math.max(2 * MINUTE_MS, ageMs / 2))
       expect(handled).toEqual(['order-1 succeeded'])
     })
   })
@@ -91,12 +99,12 @@ describe('start()', () => {
   test('asks about an entry of 36 days only when it starts, and about none after its stop', async () => {
     const { billing, call, charge, provider } = setUp()
     await charge('3ds')
-    await pass(36 * DAY_MS)
+    await advanceTime(36 * DAY_MS)
     const stop = billing.start()
-    await pass(5 * HOUR_MS)
+    await advanceTime(5 * HOUR_MS)
     stop()
     await settled(call('3ds', 'order-2'))
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     expect(provider.gets).toHaveLength(1)
   })
 
@@ -105,11 +113,11 @@ describe('start()', () => {
     await charge('3ds')
     vi.setSystemTime(Date.now() + 2 * DAY_MS)
     billing.start()
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     provider.end('paid')
     // The minute that was due for them passes without a timer, and so do a few more.
     vi.setSystemTime(Date.now() + 260 * MINUTE_MS)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(handled).toEqual(['order-1 succeeded'])
   })
 
@@ -118,12 +126,12 @@ describe('start()', () => {
     provider.onPost = loseResponse
     await charge('ok')
     provider.keys.clear()
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     await charge('ok')
     billing.start()
-    await pass(9 * HOUR_MS)
+    await advanceTime(9 * HOUR_MS)
     expect(provider.gets).toHaveLength(3)
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'unknown', misses: 1, evidence: [{}] }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'unknown', misses: 1, evidence: [{}] }])
   })
 
   test.each(['abandoned', 'unknown'])(
@@ -134,13 +142,13 @@ describe('start()', () => {
       if (kind === 'unknown') provider.onPost = respondWith(200)
       await settled(Promise.all(Array.from({ length: isFull ? 2000 : 200 }, (_, index) => call('3ds', `old-${index}`))))
       provider.onPost = undefined
-      await pass(2 * DAY_MS)
+      await advanceTime(2 * DAY_MS)
       billing.start()
-      await pass(10_000)
+      await advanceTime(10_000)
       read.count = 0
       await charge('3ds')
       provider.end('paid')
-      await pass(2 * MINUTE_MS)
+      await advanceTime(2 * MINUTE_MS)
       expect(handled).toEqual(['order-1 succeeded'])
       expect(read.count).toBeLessThan(50)
     },
@@ -155,13 +163,13 @@ describe('start()', () => {
         dialect: cardDialect(byKey),
       })
       billing.start()
-      await pass(1000)
+      await advanceTime(1000)
       await settled(Promise.all(Array.from({ length: 200 }, (_, index) => call('slow', `order-${index}`))))
-      await pass(1000)
+      await advanceTime(1000)
       provider.onPost = respondWith(200)
       await settled(Promise.all(Array.from({ length: 50 }, (_, index) => call('ok', `unknown-${index}`))))
       for (const payment of provider.payments) provider.end('paid', payment)
-      await pass(2 * MINUTE_MS)
+      await advanceTime(2 * MINUTE_MS)
       expect(handled).toHaveLength(200)
     },
   )
@@ -173,12 +181,14 @@ describe('start()', () => {
       const { billing, call, provider } = setUp({ dialect: cardDialect(byKey) })
       provider.onPost = respondWith(200)
       await settled(Promise.all(Array.from({ length: 40 }, (_, index) => call('ok', `order-${index}`))))
-      await pass(6 * MINUTE_MS)
+      await advanceTime(6 * MINUTE_MS)
       billing.start()
-      await pass(1000)
+      await advanceTime(1000)
       const { key } = await recordEvidence(billing, ref, failure)
-      await pass(30 * MINUTE_MS)
-      expect((await viewsOf(billing, { states: ['unknown'] })).map(({ misses }) => misses)).toEqual(Array(39).fill(1))
+      await advanceTime(30 * MINUTE_MS)
+      expect((await listAllEntries(billing, { states: ['unknown'] })).map(({ misses }) => misses)).toEqual(
+        Array(39).fill(1),
+      )
       expect(provider.gets).not.toContain(`/keys/${key}`)
     },
   )
@@ -190,7 +200,7 @@ describe('start()', () => {
       await charge(token)
       const spies = (['countOpen', 'list', 'get'] as const).map((name) => vi.spyOn(journal, name))
       billing.start()
-      await pass(10 * MINUTE_MS)
+      await advanceTime(10 * MINUTE_MS)
       return spies.map((spy) => spy.mock.calls.length)
     }
     const idle = await countReads('ok', noStatusPath)
@@ -258,7 +268,7 @@ describe('statusPath', () => {
     const { billing, charge, provider, warned } = setUp({ dialect: cardDialect({ ...byKey, name: 'warned' }) })
     provider.onGet = fault
     for (let call = 0; call < 3; call++) await charge('3ds')
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'accepted', evidence: [] }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'accepted', evidence: [] }])
     expect(warned.mock.calls).toEqual([[expect.stringContaining(warning)]])
   })
 
@@ -296,7 +306,7 @@ describe("a webhook's failure", () => {
   ])('that is dated %s', async (_, offsetMs, named, status) => {
     const { billing, charge } = setUp()
     await charge('bad')
-    await pass(1000)
+    await advanceTime(1000)
     await charge('3ds', 2)
     const atMs = offsetMs === undefined ? undefined : Date.now() + offsetMs
     expect(await recordEvidence(billing, { ...ref, ...named }, { ...failure, atMs })).toMatchObject({ status })
@@ -323,12 +333,12 @@ describe("a webhook's failure", () => {
   })
 
   test("leaves the alert of a person's decision, and of usage", async () => {
-    const { billing, receiver } = setUpWorld({ client: { retry: { maxAttempts: 1 } } })
-    receiver.faults.add(savedFailure(500, { times: 2 }))
+    const { billing, fakeApi } = setUpWorld({ client: { retry: { maxAttempts: 1 } } })
+    fakeApi.faults.add(savedFailure(500, { times: 2 }))
     await settled(billing.charge(coffee, { operationId: ref.operationId }))
     await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: ref.operationId }))
-    await pass(HOUR_MS)
-    await vouch(billing, ref)
+    await advanceTime(HOUR_MS)
+    await recordNotApplied(billing, ref)
     await recordEvidence(billing, { ...ref, kind: 'usage' }, { source: 'look-up', found: 'not-applied' })
     for (const kind of ['charge', 'usage']) await recordEvidence(billing, { ...ref, kind }, failure)
     expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'rejected' }, { reason: 'rejected' }])
@@ -344,7 +354,7 @@ describe("a webhook's failure", () => {
     const { firstMs, lastMs, record } = await acceptAfterLostResponse(false)
     const retryAfterMs = firstMs + 2 * MINUTE_MS - Date.now()
     await expect(record(lastMs)).rejects.toMatchObject({ reason: 'too-soon', retryAfterMs })
-    await pass(retryAfterMs)
+    await advanceTime(retryAfterMs)
     await expect(record(lastMs - 1)).rejects.toMatchObject({ reason: 'too-soon' })
     expect(await record(lastMs)).toMatchObject({ status: 'rejected' })
   })

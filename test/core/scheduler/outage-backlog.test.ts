@@ -10,7 +10,7 @@ import { DAY_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { OutageGate } from '../../../src/core/tenants/outage-gate.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 beforeEach(() => {
@@ -91,7 +91,7 @@ async function record(billing: BillingClient, event: number, customer = 'cus_1')
 
 /** Advances in steps, because reading a body takes real time. */
 async function runFor(ms: number, stepMs = 1000): Promise<void> {
-  for (let passedMs = 0; passedMs < ms; passedMs += stepMs) await pass(stepMs)
+  for (let passedMs = 0; passedMs < ms; passedMs += stepMs) await advanceTime(stepMs)
 }
 
 const OUTAGES = [
@@ -148,7 +148,7 @@ describe('start()', () => {
     const billing = open()
     for (let event = 1; event <= 30; event += 1) {
       await record(billing, event)
-      await pass(100)
+      await advanceTime(100)
     }
     expect([server.billed.length, server.failed.length]).toEqual([10, 20])
   })
@@ -171,7 +171,7 @@ describe('start()', () => {
     for (let event = 1; event <= 50; event += 1) {
       await record(billing, event, what === 'kind' ? `cus_${event}` : 'cus_bad')
       if (event === 10) await storeGood(billing)
-      await pass(1000)
+      await advanceTime(1000)
     }
     expect(server.billed).toEqual([0])
     await settled(billing.close())
@@ -191,8 +191,8 @@ describe('start()', () => {
     await store(10)
     const billing = open()
     const stop = billing.start()
-    while (server.failed.length < 3) await pass(100)
-    await pass(100)
+    while (server.failed.length < 3) await advanceTime(100)
+    await advanceTime(100)
     server.fault = undefined
     await endPause(billing)
     await runFor(8000)
@@ -288,7 +288,7 @@ describe('a pass', () => {
     const writer = open({ writes: [sale], credentials: () => Promise.reject(new Error('Signed out.')) })
     for (let quantity = 1; quantity <= 60; quantity += 1) {
       await writer.write(sale, { quantity }, { operationId: `sale-${quantity}`, background: true })
-      await pass(1)
+      await advanceTime(1)
     }
     await settled(writer.close())
     expect(await settled(open({ writes: [sale] }).resume())).toMatchObject({ succeeded: 50 })
@@ -312,7 +312,7 @@ describe('a pass', () => {
     for (let quantity = 1; quantity <= 92; quantity += 1) {
       const meter = quantity <= 90 ? `broken-${quantity % 3}` : 'km'
       await writer.recordUsage({ meter, quantity }, { operationId: `trip-${quantity}`, background: true })
-      await pass(1)
+      await advanceTime(1)
     }
     await settled(writer.close())
     expect(await settled(open().resume())).toMatchObject({ succeeded: 2 })
@@ -335,7 +335,7 @@ describe('a pass', () => {
     const old = { meter: 'km', quantity: 11, customer: 'cus_1', occurredAt: new Date(Date.now() - DAY_MS / 2) }
     await writer.recordUsage(old, { operationId: 'trip-11', background: true })
     await settled(writer.close())
-    await pass(0.6 * DAY_MS)
+    await advanceTime(0.6 * DAY_MS)
     const payer = open({ credentials: () => Promise.reject(new Error('Signed out.')) })
     await payer.charge(coffee, { operationId: 'order-1', background: true })
     await settled(payer.close())

@@ -2,7 +2,7 @@
 /** One customer who is over quota does not keep the others in the backoff of an outage. */
 import { createBillingClient, memoryJournal } from 'billonce'
 import { expect, test } from 'vitest'
-import { BASE_URL, pass, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -31,14 +31,14 @@ test.each([
   const billing = createBillingClient(options)
   billing.start()
   // Her retries are the first requests.
-  await pass(5000)
+  await advanceTime(5000)
   for (second = 1; second <= 240; second += 1) {
     const customer = second % 20 === 0 ? 'cus_over_quota' : 'cus_1'
     await billing.recordUsage(
       { meter: 'chat', quantity: second, customer },
       { operationId: `job-${second}`, background: true },
     )
-    await pass(1000)
+    await advanceTime(1000)
   }
   await settled(billing.close())
   const delays = Array.from({ length: 180 }, (_, index) => index + 1)

@@ -6,7 +6,7 @@ import { createTenants } from 'billonce/tenants'
 import type { Tenants } from 'billonce/tenants'
 import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import { BASE_URL, pass, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -84,7 +84,7 @@ async function recordFor(
   for (let event = 1; event <= count; event += 1) {
     const usage = { meter: 'pages', quantity: event, customer: getCustomer(event) }
     await billing.recordUsage(usage, { operationId: `job-${event}`, background: true })
-    await pass(gapMs)
+    await advanceTime(gapMs)
   }
 }
 
@@ -132,7 +132,7 @@ describe('at a rate limit', { tags: 'full' }, () => {
     const tenants = openTenants()
     for (let event = 1; event <= 100; event += 1) {
       await record(tenants.client(`org_${event % 50}`), 1, event)
-      await pass(2)
+      await advanceTime(2)
     }
     await settled(tenants.resume())
     expect(server.billed).toHaveLength(100)
@@ -154,7 +154,7 @@ describe('at a rate limit', { tags: 'full' }, () => {
     const { openTenants, server } = setUpServer(createWindow(5, 1000))
     const tenants = openTenants()
     await record(tenants, count)
-    await pass(afterMs)
+    await advanceTime(afterMs)
     expect(await settled(tenants.resume())).toMatchObject({ waiting: 0 })
     expect(server.billed).toHaveLength(count)
   })
@@ -216,7 +216,7 @@ describe('at a rate limit', { tags: 'full' }, () => {
     const billing = open()
     await record(billing, 30)
     await settled(billing.resume({ timeLimitMs: 500 }))
-    for (let second = 0; second < 20; second += 1) await pass(1000)
+    for (let second = 0; second < 20; second += 1) await advanceTime(1000)
     expect(server.billed).toHaveLength(30)
   })
 })
@@ -276,7 +276,7 @@ describe('a pass ends', () => {
   test('soon if its entries were limited while background delivery billed others', async () => {
     const billing = setUpServer((event) => (event % 5 === 2 ? reject() : undefined)).open()
     await record(billing, 50)
-    for (let step = 0; step < 20; step += 1) await pass(LATENCY_MS)
+    for (let step = 0; step < 20; step += 1) await advanceTime(LATENCY_MS)
     expect((await measure(billing.resume())).ms).toBeLessThan(15_000)
   })
 
@@ -306,7 +306,7 @@ describe('a pass ends', () => {
     const controller = new AbortController()
     setTimeout(() => (how === 'close' ? void billing.close() : controller.abort()), 1000)
     expect(await measure(billing.resume({ signal: controller.signal }))).toMatchObject({ ms: 1000, waiting: 2 })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect([server.billed.length, server.rejections]).toEqual([1, 2])
   })
 })

@@ -4,7 +4,7 @@ import { createTenants } from 'billonce/tenants'
 import { delay, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
-import { BASE_URL, coffee, pass, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
@@ -16,12 +16,12 @@ const hang = () => new Promise<never>(() => {})
 
 /** Each request takes a second, so a run has time for five in each of its eight slots. */
 function setUpCron() {
-  const world = setUp({ receiver: { latencyMs: 1000 } })
-  const { another, receiver } = world
-  const countEffects = (kind: Kind) => receiver.ledger.effects.filter((effect) => effect.kind === kind).length
+  const world = setUp({ fakeApi: { latencyMs: 1000 } })
+  const { anotherClient, fakeApi } = world
+  const countEffects = (kind: Kind) => fakeApi.ledger.effects.filter((effect) => effect.kind === kind).length
 
   async function queue(kind: Kind, count: number, call: Partial<WriteOptions<never>> = {}, scope = SCOPE) {
-    const web = another({ scope, credentials: () => Promise.reject(new Error('signed out')) })
+    const web = anotherClient({ scope, credentials: () => Promise.reject(new Error('signed out')) })
     for (let n = 0; n < count; n += 1) {
       const customer = `c${n}`
       const options = { ...call, operationId: `may-${n}`, background: true } as const
@@ -29,11 +29,11 @@ function setUpCron() {
       else await web.recordUsage({ meter: 'sms', quantity: 1, customer }, options)
     }
     await settled(web.close())
-    await pass(1000)
+    await advanceTime(1000)
   }
 
   async function run(options: Partial<BillingClientOptions> = {}, timeLimitMs = 4500) {
-    const job = another(options)
+    const job = anotherClient(options)
     const summary = await settled(job.resume({ timeLimitMs }))
     await settled(job.close({ withinMs: 1000 }))
     return summary
@@ -43,7 +43,7 @@ function setUpCron() {
   function interceptRoute(kind: Kind, respond: () => Promise<Response> | undefined): typeof fetch {
     return (input, init) => {
       const url = input instanceof Request ? input.url : String(input)
-      return (url.includes(kind) ? respond() : undefined) ?? receiver.fetch(input, init)
+      return (url.includes(kind) ? respond() : undefined) ?? fakeApi.fetch(input, init)
     }
   }
 
@@ -87,9 +87,9 @@ test.each([
 })
 
 test('untried charges precede retries of older usage', async () => {
-  const { queue, run, countBilled, receiver } = setUpCron()
+  const { queue, run, countBilled, fakeApi } = setUpCron()
   let isDown = true
-  receiver.faults.add(status(500, { when: () => isDown }))
+  fakeApi.faults.add(status(500, { when: () => isDown }))
   await queue('usage', 8)
   await run()
   isDown = false
@@ -128,10 +128,10 @@ test('a charge that got a 429 is retried before the backlog of usage ends', asyn
 })
 
 test('retries an attempted charge behind more than a page of usage', async () => {
-  const { queue, run, another, interceptRoute, countBilled } = setUpCron()
+  const { queue, run, anotherClient, interceptRoute, countBilled } = setUpCron()
   await queue('usage', MORE_THAN_A_PAGE)
   const fetch = interceptRoute('charge', async () => new Response(null, { status: 500 }))
-  const web = another({ fetch, retry: { maxAttempts: 1 } })
+  const web = anotherClient({ fetch, retry: { maxAttempts: 1 } })
   await settled(web.charge(coffee, { operationId: 'rent' }))
   await settled(web.close())
   expect(countBilled()).toEqual({ charge: 0, usage: 0 })
@@ -160,17 +160,17 @@ test.each([0, 5])('a pass over %i writes of each kind lists the journal once', a
 })
 
 test('a run without a time limit reaches the charges before it is killed', async () => {
-  const { another, countBilled } = await setUpChargesBehindUsage(8)
-  const job = another()
+  const { anotherClient, countBilled } = await setUpChargesBehindUsage(8)
+  const job = anotherClient()
 
   void job.resume()
-  await pass(2500)
+  await advanceTime(2500)
   await settled(job.close({ withinMs: 0 }))
   expect(countBilled().charge).toBe(8)
 })
 
 test("a tenant's charges do not wait for the older usage of all other tenants", async () => {
-  const { queue, countBilled, journal, receiver } = setUpCron()
+  const { queue, countBilled, journal, fakeApi } = setUpCron()
   for (let n = 0; n < 30; n += 1) await queue('usage', 2, {}, `org_${n}`)
   await queue('charge', 2)
 
@@ -178,7 +178,7 @@ test("a tenant's charges do not wait for the older usage of all other tenants", 
   const tenants = createTenants({
     baseUrl: BASE_URL,
     journal,
-    fetch: (input, init) => (requestsLeft-- > 0 ? receiver.fetch(input, init) : hang()),
+    fetch: (input, init) => (requestsLeft-- > 0 ? fakeApi.fetch(input, init) : hang()),
     credentials: ({ scope }) => ({ scope, headers: {} }),
   })
   await settled(tenants.resume({ timeLimitMs: 4500 }))
@@ -187,23 +187,23 @@ test("a tenant's charges do not wait for the older usage of all other tenants", 
 })
 
 test('start() finds charges behind more than an hour of older usage', { tags: 'full' }, async () => {
-  const { another, countBilled, receiver } = await setUpChargesBehindUsage(5, 600)
-  receiver.faults.add(delay(8000))
-  const worker = another({ concurrency: 1 })
+  const { anotherClient, countBilled, fakeApi } = await setUpChargesBehindUsage(5, 600)
+  fakeApi.faults.add(delay(8000))
+  const worker = anotherClient({ concurrency: 1 })
 
   worker.start()
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   await settled(worker.close({ withinMs: 0 }))
   expect(countBilled().charge).toBe(5)
 })
 
 test.each(['client', 'tenants'])('%s.start() bills charges queued behind an hour of its own usage', async (runner) => {
-  const { another, countBilled, journal, receiver } = setUpCron()
-  receiver.faults.add(delay(12_000))
-  const options = { baseUrl: BASE_URL, journal, fetch: receiver.fetch, concurrency: 1 }
+  const { anotherClient, countBilled, journal, fakeApi } = setUpCron()
+  fakeApi.faults.add(delay(12_000))
+  const options = { baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, concurrency: 1 }
   const worker =
     runner === 'client'
-      ? another(options)
+      ? anotherClient(options)
       : createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
   const billing = 'client' in worker ? worker.client(SCOPE) : worker
 

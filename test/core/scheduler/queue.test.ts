@@ -3,7 +3,7 @@ import { memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { createFakeApi } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { pass, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError } from '../delivery/fault-injection.ts'
 
 virtualTime()
@@ -20,31 +20,31 @@ test('without start(), sends an entry that was created first but stored last', a
     if (entry.subject === 'first') await sleep(60)
     return await inner.insert(entry, seen)
   }
-  const { billing, receiver } = setUp({ journal: { ...inner, insert }, receiver: { latencyMs: 200 } })
+  const { billing, fakeApi } = setUp({ journal: { ...inner, insert }, fakeApi: { latencyMs: 200 } })
   for (const meter of ['first', 'second', 'third']) {
     queue(billing, meter)
-    await pass(10)
+    await advanceTime(10)
   }
-  await pass(5000)
-  expect(receiver.ledger.effects).toHaveLength(3)
+  await advanceTime(5000)
+  expect(fakeApi.ledger.effects).toHaveLength(3)
 })
 
 test('one slow request does not hold up the queue', async () => {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const fetch = async (url: string, init: RequestInit): Promise<Response> => {
     await sleep((init.body as string).includes('slow') ? 20_000 : 10)
-    return await receiver.fetch(url, init)
+    return await fakeApi.fetch(url, init)
   }
   const { billing } = setUp({ client: { fetch: fetch as typeof globalThis.fetch } })
   for (const meter of ['a', 'b', 'slow']) {
     queue(billing, meter)
-    await pass(100)
+    await advanceTime(100)
   }
   for (let number = 0; number < 40; number += 1) {
     queue(billing, `meter-${number}`)
-    if (number % 20 === 19) await pass(1000)
+    if (number % 20 === 19) await advanceTime(1000)
   }
-  expect(receiver.ledger.effects).toHaveLength(42)
+  expect(fakeApi.ledger.effects).toHaveLength(42)
 })
 
 test('a failed journal write delays background delivery by at most a second', async () => {
@@ -52,11 +52,11 @@ test('a failed journal write delays background delivery by at most a second', as
   let faults = 1
   const replace: typeof inner.replace = async (entry) =>
     await (faults-- > 0 ? Promise.reject(createJournalError()) : inner.replace(entry))
-  const { billing, receiver } = setUp({ journal: { ...inner, replace } })
+  const { billing, fakeApi } = setUp({ journal: { ...inner, replace } })
   const stop = billing.start()
-  await pass(100)
+  await advanceTime(100)
   queue(billing, 'exports')
-  await pass(1000)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  await advanceTime(1000)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   stop()
 })

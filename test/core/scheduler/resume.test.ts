@@ -3,7 +3,7 @@ import type { ResumeProgress } from 'billonce'
 import { listEntries } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
 
 virtualTime()
@@ -12,7 +12,7 @@ const order = { operationId: 'order-1' }
 
 /** Charges whose one attempt was lost on the way. */
 async function leaveOpen(world: ReturnType<typeof setUp>, payments: readonly string[]): Promise<void> {
-  const lost = world.another({
+  const lost = world.anotherClient({
     retry: { maxAttempts: 1 },
     fetch: () => Promise.reject(new TypeError('Failed to fetch')),
   })
@@ -25,8 +25,8 @@ async function leaveOpen(world: ReturnType<typeof setUp>, payments: readonly str
 test('counts the result of each entry in the summary', async () => {
   const world = setUp()
   await leaveOpen(world, ['pm_card', 'pm_card', 'pm_declined', 'pm_requires_action', 'pm_processing', 'pm_card'])
-  world.receiver.faults.add(status(500, { when: (request) => request.number === 1 }))
-  const { billing, receiver } = world
+  world.fakeApi.faults.add(status(500, { when: (request) => request.number === 1 }))
+  const { billing, fakeApi } = world
   const summary = await settled(billing.resume())
   expect(summary).toEqual({
     total: 6,
@@ -41,21 +41,21 @@ test('counts the result of each entry in the summary', async () => {
     needEvidence: { accepted: 2, unknown: 0 },
     elsewhere: [],
   })
-  expect(receiver.ledger.effects).toHaveLength(5)
+  expect(fakeApi.ledger.effects).toHaveLength(5)
   expect(await settled(billing.resume())).toMatchObject({ total: 0, needEvidence: { accepted: 2, unknown: 0 } })
 })
 
 test('accepted and unknown entries are counted and never sent', async () => {
-  const { billing, receiver } = setUp()
+  const { billing, fakeApi } = setUp()
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_requires_action' }, order))
-  receiver.faults.add(status(422, { body: { error: { code: 'idempotency_key_reused' } } }))
+  fakeApi.faults.add(status(422, { body: { error: { code: 'idempotency_key_reused' } } }))
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
-  const sent = receiver.ledger.requests.length
+  const sent = fakeApi.ledger.requests.length
   expect(await settled(billing.resume())).toMatchObject({ total: 0, needEvidence: { accepted: 1, unknown: 1 } })
   const stop = billing.start()
-  await pass(3_600_000)
+  await advanceTime(3_600_000)
   stop()
-  expect(receiver.ledger.requests).toHaveLength(sent)
+  expect(fakeApi.ledger.requests).toHaveLength(sent)
 })
 
 test('entries are sent oldest first', async () => {
@@ -67,7 +67,7 @@ test('entries are sent oldest first', async () => {
   await settled(world.billing.resume())
   const keys = []
   for await (const view of listEntries(world.billing)) keys.push(view.key)
-  expect(world.receiver.ledger.requests.map((request) => request.key)).toEqual(keys)
+  expect(world.fakeApi.ledger.requests.map((request) => request.key)).toEqual(keys)
 })
 
 test('reports progress to the end, even if the listener throws', async () => {
@@ -92,25 +92,25 @@ test('reports progress to the end, even if the listener throws', async () => {
 })
 
 test('reports progress to both of two concurrent resume() calls', async () => {
-  const world = setUp({ receiver: { latencyMs: 1000 } })
+  const world = setUp({ fakeApi: { latencyMs: 1000 } })
   await leaveOpen(world, ['pm_card', 'pm_card', 'pm_card'])
   const told: ResumeProgress[] = []
   const one = world.billing.resume()
   const two = world.billing.resume({ onProgress: (progress) => told.push(progress) })
   expect(await settled(Promise.all([one, two]))).toMatchObject([{ succeeded: 3 }, { succeeded: 3 }])
   expect(told.at(-1)).toEqual({ done: 3, found: 3 })
-  expect(world.receiver.ledger.requests).toHaveLength(3)
+  expect(world.fakeApi.ledger.requests).toHaveLength(3)
 })
 
 test("respects the client's concurrency limit", async () => {
-  const world = setUp({ client: { concurrency: 3 }, receiver: { latencyMs: 1000 } })
+  const world = setUp({ client: { concurrency: 3 }, fakeApi: { latencyMs: 1000 } })
   await leaveOpen(
     world,
     Array.from({ length: 12 }, () => 'pm_card'),
   )
   const resumed = world.billing.resume()
-  await pass(10)
-  expect(world.receiver.ledger.requests).toHaveLength(3)
+  await advanceTime(10)
+  expect(world.fakeApi.ledger.requests).toHaveLength(3)
   expect(await settled(resumed)).toMatchObject({ succeeded: 12 })
 })
 
@@ -119,37 +119,39 @@ test('waits for a Retry-After within its deadline, and otherwise leaves the entr
     ['20', { succeeded: 1, waiting: 0 }],
     ['600', { succeeded: 0, waiting: 1 }],
   ] as const) {
-    const { billing, another } = setUp({
-      receiver: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': seconds } })] },
+    const { billing, anotherClient } = setUp({
+      fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': seconds } })] },
     })
     await settled(billing.charge(coffee, order))
-    expect(await settled(another().resume())).toMatchObject(expected)
+    expect(await settled(anotherClient().resume())).toMatchObject(expected)
   }
 })
 
 test('sends at once an entry that was scheduled by a clock that ran ahead', async () => {
-  const { billing, another, receiver } = setUp({
-    receiver: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '10' } })] },
+  const { billing, anotherClient, fakeApi } = setUp({
+    fakeApi: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '10' } })] },
   })
   await settled(billing.charge(coffee, order))
   vi.setSystemTime(Date.now() - 5 * 3_600_000)
-  const stop = another().start()
-  await pass(60_000)
-  expect(receiver.ledger.effects).toHaveLength(1)
+  const stop = anotherClient().start()
+  await advanceTime(60_000)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   stop()
 })
 
 test('cancels an expired entry regardless of Retry-After', async () => {
-  const { billing, another } = setUp({ receiver: { faults: [status(429, { headers: { 'retry-after': '600' } })] } })
+  const { billing, anotherClient } = setUp({
+    fakeApi: { faults: [status(429, { headers: { 'retry-after': '600' } })] },
+  })
   await settled(billing.charge(coffee, { ...order, sendBeforeMs: 60_000 }))
-  const stop = another().start()
-  await pass(90_000)
+  const stop = anotherClient().start()
+  await advanceTime(90_000)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'canceled', by: 'send-before' })
   stop()
 })
 
 test('respects its own deadlineMs', async () => {
-  const world = setUp({ receiver: { faults: [status(503)] } })
+  const world = setUp({ fakeApi: { faults: [status(503)] } })
   await leaveOpen(world, ['pm_card'])
   const began = performance.now()
   expect(await settled(world.billing.resume({ deadlineMs: 2000 }))).toMatchObject({ waiting: 1 })
@@ -180,11 +182,11 @@ test('counts an entry whose journal write fails, and continues with the others',
     if (call.method === 'replace' && (begins += 1) === 1) throw createJournalError()
     return run()
   })
-  const summary = await settled(world.another({ journal }).resume())
+  const summary = await settled(world.anotherClient({ journal }).resume())
   expect(summary).toMatchObject({ total: 3, succeeded: 2, failed: 1 })
-  await pass(MAX_LEASE_MS)
+  await advanceTime(MAX_LEASE_MS)
   expect(await settled(world.billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
-  expect(world.receiver.ledger.effects).toHaveLength(3)
+  expect(world.fakeApi.ledger.effects).toHaveLength(3)
 })
 
 test('rejects with a typed error if the journal cannot be listed, and works again afterwards', async () => {
@@ -195,7 +197,7 @@ test('rejects with a typed error if the journal cannot be listed, and works agai
     if (fails && (call.method === 'listDeliverable' || call.method === 'countOpen')) throw createJournalError()
     return run()
   })
-  const billing = world.another({ journal })
+  const billing = world.anotherClient({ journal })
   await expect(settled(billing.resume())).rejects.toMatchObject({
     code: 'ERR_JOURNAL_UNAVAILABLE',
     sentByThisCall: false,
@@ -211,7 +213,7 @@ test('counts and reports rows that this version cannot read', async () => {
     const result = await run()
     return call.method === 'listDeliverable' ? { ...(result as object), unreadable: 2 } : result
   })
-  const billing = world.another({ journal })
+  const billing = world.anotherClient({ journal })
   const events: unknown[] = []
   billing.subscribe((event) => events.push(event))
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1, unreadable: 2 })
@@ -224,18 +226,18 @@ test('leaves all entries waiting while offline, without using attempts', async (
   vi.stubGlobal('navigator', { onLine: false })
   try {
     expect(await settled(world.billing.resume({ deadlineMs: 5000 }))).toMatchObject({ total: 2, waiting: 2 })
-    expect(world.receiver.ledger.requests).toHaveLength(0)
+    expect(world.fakeApi.ledger.requests).toHaveLength(0)
   } finally {
     vi.unstubAllGlobals()
   }
 })
 
 test('shares one delivery with a concurrent call', async () => {
-  const { billing, receiver } = setUp({ receiver: { faults: [loseResponse({ attempt: 1 })] } })
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const asked = billing.charge(coffee, order)
-  await pass(0)
+  await advanceTime(0)
   const [outcome, summary] = await settled(Promise.all([asked, billing.resume()]))
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
   expect(summary.succeeded).toBe(1)
-  expect(receiver.ledger.requests).toHaveLength(2)
+  expect(fakeApi.ledger.requests).toHaveLength(2)
 })

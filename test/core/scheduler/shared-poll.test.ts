@@ -2,7 +2,7 @@
 import { memoryJournal } from 'billonce'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 import { interceptJournal } from '../delivery/fault-injection.ts'
@@ -15,41 +15,41 @@ function setUpCounting() {
   return { ...setUp({ journal }), calls }
 }
 
-async function leaveCharge({ another }: World, scope: string, operationId = 'order-1'): Promise<void> {
+async function leaveCharge({ anotherClient }: World, scope: string, operationId = 'order-1'): Promise<void> {
   await settled(
-    another({ scope, credentials: () => Promise.reject(new Error('No key.')) }).charge(coffee, { operationId }),
+    anotherClient({ scope, credentials: () => Promise.reject(new Error('No key.')) }).charge(coffee, { operationId }),
   )
 }
 
 test('clients that start together make one journal call', async () => {
-  const { another, calls } = setUpCounting()
-  for (let number = 0; number < 100; number += 1) another({ scope: `org_${number}` }).start()
-  await pass(1000)
+  const { anotherClient, calls } = setUpCounting()
+  for (let number = 0; number < 100; number += 1) anotherClient({ scope: `org_${number}` }).start()
+  await advanceTime(1000)
   expect(calls).toEqual(['countOpen'])
 })
 
 test('idle clients that started at different times make one call per poll, and still find new entries', async () => {
   const world = setUpCounting()
   for (let number = 0; number < 20; number += 1) {
-    world.another({ scope: `org_${number}` }).start()
-    await pass(1300)
+    world.anotherClient({ scope: `org_${number}` }).start()
+    await advanceTime(1300)
   }
   world.calls.length = 0
-  await pass(300_000)
+  await advanceTime(300_000)
   expect(world.calls).toHaveLength(10)
   await leaveCharge(world, 'org_7')
-  await pass(30_500)
-  expect(world.receiver.ledger.effects).toHaveLength(1)
+  await advanceTime(30_500)
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test("start() finds an entry that was stored after another client's last poll", async () => {
   const world = setUp()
   world.billing.start()
-  await pass(1)
+  await advanceTime(1)
   await leaveCharge(world, 'late')
-  world.another({ scope: 'late' }).start()
-  await pass(3000)
-  expect(world.receiver.ledger.effects).toHaveLength(1)
+  world.anotherClient({ scope: 'late' }).start()
+  await advanceTime(3000)
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('emits one "left-alone" event for all entries of other scopes, and again only if the count changes', async () => {
@@ -57,25 +57,25 @@ test('emits one "left-alone" event for all entries of other scopes, and again on
   const counts = (): number[] => world.events.flatMap((event) => (event.type === 'left-alone' ? [event.count] : []))
   for (const scope of ['a', 'b']) await leaveCharge(world, scope)
   world.billing.start()
-  await pass(300_000)
+  await advanceTime(300_000)
   await settled(world.billing.resume())
   expect(counts()).toEqual([2])
   await leaveCharge(world, 'a', 'order-2')
-  await pass(300_000)
-  await settled(Promise.all(['a', 'b'].map((scope) => world.another({ scope }).resume())))
-  await pass(300_000)
+  await advanceTime(300_000)
+  await settled(Promise.all(['a', 'b'].map((scope) => world.anotherClient({ scope }).resume())))
+  await advanceTime(300_000)
   expect(counts()).toEqual([2, 3, 0])
 })
 
 test('a wake-up cuts short the backoff of a long outage', async () => {
   await inPage(async (page) => {
-    const { billing, receiver } = setUp({ receiver: { faults: [status(503)] } })
+    const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
     billing.start()
     await settled(billing.recordUsage({ meter: 'tokens', quantity: 1 }, { operationId: 'job-1', background: true }))
-    await pass(3_600_000)
-    receiver.faults.clear()
+    await advanceTime(3_600_000)
+    fakeApi.faults.clear()
     page.fire('online')
-    await pass(2100)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    await advanceTime(2100)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })

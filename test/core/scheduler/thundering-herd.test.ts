@@ -5,7 +5,7 @@ import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { isLong } from '../../support/length.ts'
-import { BASE_URL, coffee, pass, setUp, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 
@@ -14,19 +14,19 @@ virtualTime()
 const RECORDS = 20
 
 interface Herd {
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   readonly clients: readonly BillingClient[]
 }
 
 /** Clients that each queued their records while their device was offline. */
 async function herd(count: number, latencyMs: number): Promise<Herd> {
-  const receiver = createFakeApi({ latencyMs })
+  const fakeApi = createFakeApi({ latencyMs })
   const clients = Array.from({ length: count }, (_, number) =>
     createBillingClient({
       baseUrl: BASE_URL,
       scope: `device_${number}`,
       journal: memoryJournal(),
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
       credentials: {},
     }),
   )
@@ -35,10 +35,10 @@ async function herd(count: number, latencyMs: number): Promise<Herd> {
       billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: `trip-${number}`, background: true }),
     ),
   )
-  await pass(1000)
+  await advanceTime(1000)
   await Promise.all(queued)
-  expect(receiver.ledger.requests).toHaveLength(0)
-  return { receiver, clients }
+  expect(fakeApi.ledger.requests).toHaveLength(0)
+  return { fakeApi, clients }
 }
 
 /** How many requests arrive in each second from `sinceMs` on. */
@@ -60,19 +60,19 @@ test.each([
   async (count, how, latencyMs) => {
     await inPage(async (page) => {
       page.online(false)
-      const { receiver, clients } = await herd(count, latencyMs)
+      const { fakeApi, clients } = await herd(count, latencyMs)
       const start = (): (() => void)[] => clients.map((billing) => billing.start())
       const isStarted = how === 'come online'
       let stops = isStarted ? start() : []
-      await pass(1000)
+      await advanceTime(1000)
       page.online(true)
       const sinceMs = Date.now()
       if (isStarted) page.fire('online', 'visibilitychange')
       else stops = start()
-      await pass(60_000)
+      await advanceTime(60_000)
       for (const stop of stops) stop()
-      const counts = perSecond(receiver, sinceMs)
-      expect(receiver.ledger.effects).toHaveLength(count * RECORDS)
+      const counts = perSecond(fakeApi, sinceMs)
+      expect(fakeApi.ledger.effects).toHaveLength(count * RECORDS)
       expect(counts[0]).toBeLessThanOrEqual((count * RECORDS) / 10)
     })
   },
@@ -88,7 +88,7 @@ async function started(): Promise<{ world: World; billing: BillingClient; stop: 
   }
   await settled(world.billing.close())
   vi.unstubAllGlobals()
-  const billing = world.another()
+  const billing = world.anotherClient()
   return { world, billing, stop: billing.start() }
 }
 
@@ -100,30 +100,30 @@ test('a foreground call and resume() do not wait for the startup backlog', async
     status: 'succeeded',
   })
   await settled(billing.resume())
-  expect(world.receiver.ledger.effects).toHaveLength(RECORDS + 1)
+  expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS + 1)
   expect(Date.now() - beganAtMs).toBeLessThan(100)
   stop()
 })
 
 test('delays new entries only while the startup backlog is being spread', async () => {
   const { world, billing, stop } = await started()
-  await pass(1)
+  await advanceTime(1)
   await settled(billing.charge(coffee, { operationId: 'order-1', background: true }))
-  await pass(15_000)
-  expect(world.receiver.ledger.effects).toHaveLength(RECORDS + 1)
+  await advanceTime(15_000)
+  expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS + 1)
   await settled(billing.charge(coffee, { operationId: 'order-2', background: true }))
-  await pass(0)
-  expect(world.receiver.ledger.effects).toHaveLength(RECORDS + 2)
+  await advanceTime(0)
+  expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS + 2)
   stop()
 })
 
 test('two tabs on one journal send the startup backlog barely faster than one', async () => {
   const { world, stop } = await started()
-  const stopOther = world.another().start()
-  await pass(5000)
-  expect(world.receiver.ledger.requests.length).toBeLessThan(15)
-  await pass(10_000)
-  expect(world.receiver.ledger.effects).toHaveLength(RECORDS)
+  const stopOther = world.anotherClient().start()
+  await advanceTime(5000)
+  expect(world.fakeApi.ledger.requests.length).toBeLessThan(15)
+  await advanceTime(10_000)
+  expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS)
   stop()
   stopOther()
 })
@@ -137,27 +137,27 @@ test('sends a single entry within two seconds of start()', async () => {
     await settled(world.billing.close())
     vi.unstubAllGlobals()
     const startedAtMs = Date.now()
-    const stop = world.another().start()
-    await pass(2001)
-    waits.push(world.receiver.ledger.requests[0]!.atMs - startedAtMs)
+    const stop = world.anotherClient().start()
+    await advanceTime(2001)
+    waits.push(world.fakeApi.ledger.requests[0]!.atMs - startedAtMs)
     stop()
   }
   expect(Math.max(...waits)).toBeLessThanOrEqual(2000)
 })
 
 test("delays a busy worker's long backlog by at most two seconds", { tags: 'full', timeout: 60_000 }, async () => {
-  const world = setUp({ receiver: { latencyMs: 100 }, client: { concurrency: 100 } })
+  const world = setUp({ fakeApi: { latencyMs: 100 }, client: { concurrency: 100 } })
   vi.stubGlobal('navigator', { onLine: false })
   const queued = Array.from({ length: 2000 }, (_, number) =>
     world.billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: `trip-${number}`, background: true }),
   )
-  await pass(1000)
+  await advanceTime(1000)
   await Promise.all(queued)
   await settled(world.billing.close())
   vi.unstubAllGlobals()
-  const stop = world.another().start()
+  const stop = world.anotherClient().start()
   // At full speed they take 2.5 seconds.
-  await pass(5000)
-  expect(world.receiver.ledger.effects).toHaveLength(2000)
+  await advanceTime(5000)
+  expect(world.fakeApi.ledger.effects).toHaveLength(2000)
   stop()
 })

@@ -2,7 +2,7 @@
 import type { BillingClient } from 'billonce'
 import { createTenants } from 'billonce/tenants'
 import { describe, expect, test, vi } from 'vitest'
-import { BASE_URL, coffee, pass, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 import { fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'
 import { signedOut, sleep, withoutHandler } from './shop.ts'
@@ -12,21 +12,21 @@ virtualTime()
 describe('a handler that ends its process', () => {
   /** The handler of `order-1` kills its process after 10 ms. The others take a second. */
   async function setUpCrashes() {
-    const world = setUpShop({ receiver: { latencyMs: 100 } })
-    const { another, shop, journal, leaveDue } = world
+    const world = setUpShop({ fakeApi: { latencyMs: 100 } })
+    const { anotherClient, shop, journal, leaveDue } = world
     await leaveDue('order-1')
     /** @returns whether the process has died within `ms` */
     const runProcess = async (main: (billing: BillingClient) => unknown, ms = 10_000): Promise<boolean> => {
       let isDead = false
       const store = { ...journal, isGone: () => Promise.resolve(true) }
-      const billing = another({ journal: interceptJournal(store, (_, run) => (isDead ? hang() : run())) })
+      const billing = anotherClient({ journal: interceptJournal(store, (_, run) => (isDead ? hang() : run())) })
       shop.work = async ({ operationId }) => {
         await sleep(operationId === 'order-1' ? 10 : 1000)
         isDead ||= operationId === 'order-1'
         if (isDead) await hang()
       }
       Promise.resolve(main(billing)).catch(() => {})
-      await pass(ms)
+      await advanceTime(ms)
       void billing.close({ withinMs: 0 })
       return isDead
     }
@@ -51,10 +51,10 @@ describe('a handler that ends its process', () => {
     const { runProcess, billing, shop } = await setUpCrashes()
     for (let run = 0; run < 3; run += 1) await runProcess(ways['start()'])
     shop.work = () => {}
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     expect(await settled(billing.resume())).toMatchObject({ handlersDue: 1 })
     billing.start()
-    await pass(5 * MINUTE_MS - 10_000)
+    await advanceTime(5 * MINUTE_MS - 10_000)
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
 
@@ -88,9 +88,9 @@ describe('a handler that ends its process', () => {
   })
 
   test('lets an hourly job deliver and handle its other writes first', async () => {
-    const { runProcess, another, shop } = await setUpCrashes()
+    const { runProcess, anotherClient, shop } = await setUpCrashes()
     for (let run = 0; run < 3; run += 1) await runProcess(ways['resume()'], 60 * MINUTE_MS)
-    await settled(another(signedOut).charge(coffee, { operationId: 'order-2' }))
+    await settled(anotherClient(signedOut).charge(coffee, { operationId: 'order-2' }))
     expect(await runProcess(ways['resume()'])).toBe(true)
     expect(shop.handled).toEqual(['order-2 succeeded'])
   })
@@ -102,56 +102,56 @@ describe('a handler that outlasts its minute', () => {
     shop.work = () => sleep(70_000)
     billing.start()
     await settled(billing.charge(coffee, order))
-    await pass(60 * MINUTE_MS)
+    await advanceTime(60 * MINUTE_MS)
     // The retry had begun before the first run resolved.
     expect(shop.begun).toHaveLength(2)
     expect(await listAlerts(journal)).toEqual([])
   })
 
   test('is done although the pass that ran it has ended', async () => {
-    const { shop, journal, receiver, leaveDue } = setUpShop()
+    const { shop, journal, fakeApi, leaveDue } = setUpShop()
     await leaveDue('order-1', { scope: 'a' })
     const { onSettled } = shop
-    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: receiver.fetch, ...signedOut, onSettled })
+    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, ...signedOut, onSettled })
     shop.work = () => sleep(20 * MINUTE_MS)
     await settled(tenants.resume())
-    await pass(60 * MINUTE_MS)
+    await advanceTime(60 * MINUTE_MS)
     expect(await listAlerts(journal)).toEqual([])
   })
 
   test.each(['it rejects', 'the journal fails'])('stays due if %s then', async (what) => {
-    const { another, shop, journal } = setUpShop()
+    const { anotherClient, shop, journal } = setUpShop()
     const failing = interceptJournal(journal, (_, run) =>
       shop.handled.length > 0 ? Promise.reject(createJournalError()) : run(),
     )
     shop.work = () => sleep(70_000).then(() => what === 'it rejects' && fail())
-    await settled(another({ journal: failing }).charge(coffee, order))
-    await pass(60 * MINUTE_MS)
+    await settled(anotherClient({ journal: failing }).charge(coffee, order))
+    await advanceTime(60 * MINUTE_MS)
     expect(await listAlerts(journal)).toEqual(['callback-due'])
   })
 
   test.each(['due', 'done'])('leaves a newer outcome %s', async (state) => {
-    const { billing, another, shop } = setUpShop()
+    const { billing, anotherClient, shop } = setUpShop()
     shop.work = ({ status }) => status === 'canceled' && sleep(70_000)
-    await settled(another(signedOut).charge(coffee, order))
+    await settled(anotherClient(signedOut).charge(coffee, order))
     await settled(billing.cancel(orderRef))
-    await pass(MINUTE_MS)
-    await settled(another(state === 'due' ? withoutHandler : {}).charge(coffee, { ...order, reopen: true }))
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
+    await settled(anotherClient(state === 'due' ? withoutHandler : {}).charge(coffee, { ...order, reopen: true }))
+    await advanceTime(MINUTE_MS)
     await settled(billing.resume())
     expect(shop.begun).toEqual(['order-1 canceled', 'order-1 succeeded'])
   })
 
   test.each(['the same', 'another'])('leaves the lease of its retry in %s client', async (which) => {
-    const { billing, another, shop } = setUpShop()
+    const { billing, anotherClient, shop } = setUpShop()
     shop.work = ({ status }) => status === 'canceled' && sleep(shop.begun.length === 1 ? 70_000 : 30_000)
-    await settled(another(signedOut).charge(coffee, order))
+    await settled(anotherClient(signedOut).charge(coffee, order))
     await settled(billing.cancel(orderRef))
-    await pass(MINUTE_MS)
-    void (which === 'another' ? another() : billing).resume()
-    await pass(10_000)
-    await settled(another().charge(coffee, { ...order, reopen: true }))
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
+    void (which === 'another' ? anotherClient() : billing).resume()
+    await advanceTime(10_000)
+    await settled(anotherClient().charge(coffee, { ...order, reopen: true }))
+    await advanceTime(MINUTE_MS)
     expect(shop.handled).toEqual(['order-1 canceled', 'order-1 canceled', 'order-1 succeeded'])
   })
 })
@@ -160,28 +160,29 @@ test.each([
   ['throws', fail],
   ['hangs', hang],
 ])('logs runs 1, 2, 4, 8 and 16 of a handler that %s, and the first failure after a restart', async (_, work) => {
-  const { another, shop, leaveDue } = setUpShop()
+  const { anotherClient, shop, leaveDue } = setUpShop()
   await leaveDue('order-1')
   const loggedRuns: number[] = []
   shop.logged.mockImplementation(() => void loggedRuns.push(shop.begun.length))
   shop.work = work
-  for (const billing of [another(), another()]) for (let run = 0; run < 10; run += 1) await settled(billing.resume())
+  for (const billing of [anotherClient(), anotherClient()])
+    for (let run = 0; run < 10; run += 1) await settled(billing.resume())
   expect(loggedRuns).toEqual([1, 2, 4, 8, 11, 16])
 })
 
 test('tenants.start() retries handlers again after a stop', async () => {
-  const { shop, journal, receiver, leaveDue } = setUpShop()
+  const { shop, journal, fakeApi, leaveDue } = setUpShop()
   await leaveDue('order-1', { scope: 'a' })
   const { onSettled } = shop
-  const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: receiver.fetch, ...signedOut, onSettled })
+  const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, ...signedOut, onSettled })
   shop.work = () => shop.begun.length < 3 && fail()
   const stop = tenants.start()
-  await pass(0)
+  await advanceTime(0)
   stop()
-  await pass(5 * MINUTE_MS)
+  await advanceTime(5 * MINUTE_MS)
   expect(shop.begun).toHaveLength(1)
   tenants.start()
-  await pass(10_000)
+  await advanceTime(10_000)
   expect(shop.handled).toEqual(['order-1 succeeded'])
   await settled(tenants.close())
 })

@@ -77,12 +77,12 @@ describe.runIf(hasReleases())('beside 0.7.0, which has no handlers', () => {
     const { open, migrate } = await PLACES[name]!()
     const oldJournal = open(previous)
     await oldJournal.countOpen()
-    const { billing, another, shop, receiver, journal } = setUpShop({ journal: open(current), client: signedOut })
+    const { billing, anotherClient, shop, fakeApi, journal } = setUpShop({ journal: open(current), client: signedOut })
     const old = previous.createBillingClient({
       baseUrl: BASE_URL,
       scope: SCOPE,
       journal: oldJournal,
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
     })
     await old.charge(coffee, { operationId: 'history' })
     await billing.charge(coffee, order)
@@ -94,11 +94,11 @@ describe.runIf(hasReleases())('beside 0.7.0, which has no handlers', () => {
     expect(await findAlerts(journal, { olderThanMs: 0 })).toMatchObject(Array(2).fill({ reason: 'callback-due' }))
 
     expect(await billing.resume()).toMatchObject({ handlersDue: 0 })
-    expect(await another().resume()).toMatchObject({ handlersDue: 0 })
+    expect(await anotherClient().resume()).toMatchObject({ handlersDue: 0 })
     expect(shop.begun.toSorted()).toEqual(['order-1 succeeded', 'order-2 rejected'])
     expect((await journal.listUnhandled?.({}, 10))?.entries).toEqual([])
     expect(await old.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.requests).toHaveLength(3)
+    expect(fakeApi.ledger.requests).toHaveLength(3)
 
     // It overturns a handled outcome, which only the index for handlers shows.
     await migrate?.()
@@ -115,7 +115,7 @@ test(
   async () => {
     const pool = await createPool()
     const open = () => closeLater(postgres.postgresJournal({ pool, schema: 'billonce', pollMs: 20 }))
-    const { billing, another, shop, receiver } = setUpShop({ journal: open() })
+    const { billing, anotherClient, shop, fakeApi } = setUpShop({ journal: open() })
     const orders = Array.from({ length: 30 }, (_, index) => `order-${index}`)
     const transaction = await pool.connect()
     for (const operationId of [...orders, 'rolled-back']) {
@@ -125,16 +125,16 @@ test(
     }
     transaction.release()
     // A process without the handler sends half of them, so that the workers compete for those.
-    const sender = another({ onSettled: undefined })
+    const sender = anotherClient({ onSettled: undefined })
     await Promise.all(orders.slice(15).map((operationId) => sender.charge(coffee, { operationId })))
     expect(shop.begun).toEqual([])
     shop.work = () => sleep(20)
-    const workers = [another({ journal: open() }), another({ journal: open() })]
+    const workers = [anotherClient({ journal: open() }), anotherClient({ journal: open() })]
     for (const worker of workers) worker.start()
     await vi.waitFor(() => expect(shop.handled).toHaveLength(30), { timeout: 60_000 })
     for (const worker of workers) await worker.close()
     expect(await billing.resume()).toMatchObject({ handlersDue: 0 })
     expect(shop.begun.toSorted()).toEqual(orders.map((id) => `${id} succeeded`).toSorted())
-    expect(receiver.ledger.effects).toHaveLength(30)
+    expect(fakeApi.ledger.effects).toHaveLength(30)
   },
 )

@@ -12,7 +12,7 @@ import {
 import { meter } from 'billonce/meter'
 import { loseResponse, status, wrongReceipt } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test } from 'vitest'
-import { BASE_URL, coffee, pass, SCOPE, settled, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, SCOPE, settled, listAllEntries, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, startCrashableClient } from '../delivery/fault-injection.ts'
 import type { CrashPoint } from '../delivery/fault-injection.ts'
 import { byAda, declined, fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'
@@ -29,7 +29,7 @@ describe('the order ships once', () => {
     billing.start()
     await settled(billing.charge(coffee, order).then(() => expect(shop.handled).toEqual(shipped)))
     await settled(billing.charge(coffee, order))
-    await pass(60 * MINUTE_MS)
+    await advanceTime(60 * MINUTE_MS)
     expect(shop.begun).toEqual(shipped)
     expect(await listAlerts(journal)).toEqual([])
   })
@@ -39,13 +39,13 @@ describe('the order ships once', () => {
     ['a 429', status(429, { times: 1 })],
     ['an expired API key', status(401, { times: 2 })],
   ])('after %s', async (_, fault) => {
-    const { billing, shop, receiver } = setUpShop({ receiver: { faults: [fault] } })
+    const { billing, shop, fakeApi } = setUpShop({ fakeApi: { faults: [fault] } })
     billing.start()
     expect((await settled(billing.charge(coffee, order))).status).not.toBe('succeeded')
     expect(shop.begun).toEqual([])
-    await pass(30 * MINUTE_MS)
+    await advanceTime(30 * MINUTE_MS)
     expect(shop.begun).toEqual(shipped)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each<[string, CrashPoint, number]>([
@@ -56,35 +56,35 @@ describe('the order ships once', () => {
     ['after "done" is stored', { at: 'replace', call: 2, side: 'after' }, 1],
   ])('after a crash %s', async (_, point, runs) => {
     const world = setUpShop()
-    const { billing, shop, receiver } = world
+    const { billing, shop, fakeApi } = world
     const dying = startCrashableClient(world, { onSettled: shop.onSettled }, point)
     void dying.billing.charge(coffee, order).catch(() => {})
-    await pass(0)
+    await advanceTime(0)
     expect(dying.isDead()).toBe(true)
     billing.start()
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(shop.handled).toEqual(Array(runs).fill(shipped[0]))
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('after her own database was away when the receipt came', async () => {
-    const { billing, shop, receiver } = setUpShop()
+    const { billing, shop, fakeApi } = setUpShop()
     billing.start()
     shop.work = fail
     expect((await settled(billing.charge(coffee, order))).status).toBe('succeeded')
     shop.work = () => {}
-    await pass(3000)
+    await advanceTime(3000)
     expect(shop.handled).toEqual(shipped)
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('within a minute after a process without the handler has settled it', async () => {
     const { billing, shop, leaveDue } = setUpShop({ client: signedOut })
     billing.start()
-    await pass(1000)
+    await advanceTime(1000)
     await leaveDue('order-1', { credentials: {} })
     expect(shop.begun).toEqual([])
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(shop.begun).toEqual(shipped)
   })
 
@@ -105,8 +105,8 @@ describe('the order ships once', () => {
 
 describe('what a handler gets', () => {
   test('the same outcome and request, whether it is prompt or late, and no secret', async () => {
-    const { billing, shop, receiver } = setUpShop()
-    receiver.faults.add(wrongReceipt({ fields: { client_secret: 'pi_secret' } }))
+    const { billing, shop, fakeApi } = setUpShop()
+    fakeApi.faults.add(wrongReceipt({ fields: { client_secret: 'pi_secret' } }))
     shop.work = fail
     const returned = await settled(billing.charge(coffee, order))
     await settled(billing.resume())
@@ -121,7 +121,7 @@ describe('what a handler gets', () => {
   })
 
   test('typed outcomes, and those of a custom write without a JSON body', async () => {
-    const { receiver } = setUpShop()
+    const { fakeApi } = setUpShop()
     const got: unknown[] = []
     const encode = () => ({ path: 'v1/usage', body: 'meter=pages', contentType: 'text/plain' })
     const note = jsonWrite<{ till: string }>({ kind: 'note', path: 'v1/usage', subject: 'till', encode })
@@ -129,7 +129,7 @@ describe('what a handler gets', () => {
       baseUrl: BASE_URL,
       scope: SCOPE,
       journal: memoryJournal(),
-      fetch: receiver.fetch,
+      fetch: fakeApi.fetch,
       writes: [note],
       onSettled: {
         credits(outcome) {
@@ -173,31 +173,31 @@ describe('what a handler gets', () => {
 
 describe('which outcomes are handled', () => {
   test('a cancellation, and the success after it is reopened', async () => {
-    const { billing, another, shop } = setUpShop()
-    await settled(another(signedOut).charge(coffee, order))
+    const { billing, anotherClient, shop } = setUpShop()
+    await settled(anotherClient(signedOut).charge(coffee, order))
     await settled(billing.cancel(orderRef).then(() => expect(shop.handled).toEqual(['order-1 canceled'])))
-    await settled(another(withoutHandler).charge(coffee, { ...order, reopen: true }))
+    await settled(anotherClient(withoutHandler).charge(coffee, { ...order, reopen: true }))
     await settled(billing.resume())
     expect(shop.begun).toEqual(['order-1 canceled', ...shipped])
   })
 
   test('an expiry, and the success of a retry by a process without the handler', async () => {
-    const { billing, another, shop } = setUpShop({ client: signedOut })
+    const { billing, anotherClient, shop } = setUpShop({ client: signedOut })
     await settled(billing.charge(coffee, order))
-    await pass(120 * MINUTE_MS)
+    await advanceTime(120 * MINUTE_MS)
     await settled(billing.resume())
-    await settled(retryOperation(another({ ...withoutHandler, credentials: {} }), orderRef, byAda))
+    await settled(retryOperation(anotherClient({ ...withoutHandler, credentials: {} }), orderRef, byAda))
     await settled(billing.resume())
     expect(shop.begun).toEqual(['order-1 canceled', ...shipped])
   })
 
   test('nothing while a write is accepted or unknown, and then what evidence says', async () => {
-    const { billing, shop, receiver } = setUpShop()
+    const { billing, shop, fakeApi } = setUpShop()
     billing.start()
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, order))
-    receiver.faults.add(wrongReceipt({ fields: { amount: 1 } }))
+    fakeApi.faults.add(wrongReceipt({ fields: { amount: 1 } }))
     await settled(billing.charge(coffee, { operationId: 'order-2' }))
-    await pass(10 * MINUTE_MS)
+    await advanceTime(10 * MINUTE_MS)
     expect(shop.begun).toEqual([])
     shop.work = () => new Promise((resolve) => setTimeout(resolve, 1000))
     await settled(recordEvidence(billing, orderRef, { source: 'webhook', found: 'not-applied' }))
@@ -207,18 +207,18 @@ describe('which outcomes are handled', () => {
   })
 
   test('nothing while it is contradicted, and then the decision', async () => {
-    const { billing, another, shop, journal, leaveDue } = setUpShop()
+    const { billing, anotherClient, shop, journal, leaveDue } = setUpShop()
     await leaveDue('order-1')
     await settled(recordEvidence(billing, orderRef, { source: 'webhook', found: 'not-applied' }))
     expect(await settled(billing.resume())).toMatchObject({ handlersDue: 0 })
     expect(await listAlerts(journal, 0)).toEqual(['contradicted'])
-    await settled(recordEvidence(another(), orderRef, { source: 'decision', ...byAda, found: 'not-applied' }))
+    await settled(recordEvidence(anotherClient(), orderRef, { source: 'decision', ...byAda, found: 'not-applied' }))
     expect(shop.begun).toEqual(['order-1 rejected'])
   })
 
   test('a decision that overturns a handled success', async () => {
-    const { billing, another, shop } = setUpShop()
-    const support = another(withoutHandler)
+    const { billing, anotherClient, shop } = setUpShop()
+    const support = anotherClient(withoutHandler)
     await settled(billing.charge(coffee, order))
     await settled(recordEvidence(support, orderRef, { source: 'webhook', found: 'not-applied' }))
     await settled(recordEvidence(support, orderRef, { source: 'decision', ...byAda, found: 'not-applied' }))
@@ -236,12 +236,12 @@ describe('which outcomes are handled', () => {
   test.each(['call', 'retry'])(
     'no rejection that a %s without the handler has replaced, but the next revision',
     async (by) => {
-      const { billing, another, shop, receiver, journal } = setUpShop({ client: { operationIds: 'local' } })
-      receiver.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
+      const { billing, anotherClient, shop, fakeApi, journal } = setUpShop({ client: { operationIds: 'local' } })
+      fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
       shop.work = fail
       await settled(billing.charge(coffee, order))
-      const support = another(withoutHandler)
-      await pass(5 * MINUTE_MS)
+      const support = anotherClient(withoutHandler)
+      await advanceTime(5 * MINUTE_MS)
       await settled(
         by === 'call' ? support.charge(coffee, { ...order, revision: 2 }) : retryRejected(support, orderRef),
       )
@@ -253,15 +253,15 @@ describe('which outcomes are handled', () => {
   )
 
   test('no cancellation while another revision may have worked', async () => {
-    const { billing, another, shop, receiver, journal } = setUpShop()
+    const { billing, anotherClient, shop, fakeApi, journal } = setUpShop()
     // With such a server, a second card may be tried while the first is open.
     const dialect = { ...standard(), takesByName: true }
-    receiver.faults.add(loseResponse({ times: 1 }))
-    await settled(another({ dialect, retry: { maxAttempts: 1 } }).charge(coffee, order))
-    const page = another({ dialect, ...signedOut })
+    fakeApi.faults.add(loseResponse({ times: 1 }))
+    await settled(anotherClient({ dialect, retry: { maxAttempts: 1 } }).charge(coffee, order))
+    const page = anotherClient({ dialect, ...signedOut })
     await settled(page.charge({ ...coffee, paymentMethod: 'pm_other' }, order))
     await settled(page.cancel({ ...orderRef, revision: 2 }))
-    await pass(40 * MINUTE_MS)
+    await advanceTime(40 * MINUTE_MS)
     expect(await billing.find(orderRef)).toMatchObject({ status: 'unknown' })
     expect(await listAlerts(journal)).not.toContain('callback-due')
     expect(await settled(page.resume())).toMatchObject({ handlersDue: 0 })
@@ -273,8 +273,8 @@ describe('which outcomes are handled', () => {
   })
 
   test('adding a handler replays no history, and reaches the writes that are still open', async () => {
-    const { billing, another, shop } = setUpShop()
-    const [old, oldOffline] = [another(withoutHandler), another({ ...withoutHandler, ...signedOut })]
+    const { billing, anotherClient, shop } = setUpShop()
+    const [old, oldOffline] = [anotherClient(withoutHandler), anotherClient({ ...withoutHandler, ...signedOut })]
     await settled(old.charge(coffee, { operationId: 'paid' }))
     await settled(old.charge(declined, { operationId: 'declined' }))
     await settled(oldOffline.charge(coffee, order))
@@ -286,23 +286,23 @@ describe('which outcomes are handled', () => {
   })
 
   test('only by a client of the same scope and endpoint', async () => {
-    const { another, shop, leaveDue } = setUpShop({ client: { endpoint: 'api' } })
+    const { anotherClient, shop, leaveDue } = setUpShop({ client: { endpoint: 'api' } })
     await leaveDue('order-1')
-    another({ scope: 'org_7/test' }).start()
-    another({ endpoint: 'other-api' }).start()
-    expect(await settled(another({ onSettled: { usage: hang } }).resume())).toMatchObject({ handlersDue: 0 })
-    await pass(5 * MINUTE_MS)
+    anotherClient({ scope: 'org_7/test' }).start()
+    anotherClient({ endpoint: 'other-api' }).start()
+    expect(await settled(anotherClient({ onSettled: { usage: hang } }).resume())).toMatchObject({ handlersDue: 0 })
+    await advanceTime(5 * MINUTE_MS)
     expect(shop.begun).toEqual([])
   })
 
   test("a meter's batch once, also if a process without the handler sends it", async () => {
-    const { billing, another, shop } = setUpShop()
+    const { billing, anotherClient, shop } = setUpShop()
     const exports = meter(billing, 'exports')
     await settled(exports.add(2))
     await settled(exports.add(3))
     await settled(billing.close())
-    await settled(another(withoutHandler).resume())
-    await settled(another().resume())
+    await settled(anotherClient(withoutHandler).resume())
+    await settled(anotherClient().resume())
     expect(shop.calls).toMatchObject([
       [{ status: 'succeeded' }, { subject: 'exports', request: { body: { quantity: 5 } } }],
     ])
@@ -316,7 +316,7 @@ describe('which outcomes are handled', () => {
     })
     const { billing, shop } = setUpShop({ journal })
     await expect(settled(meter(billing, 'exports').add())).rejects.toMatchObject({ counted: 'no' })
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'canceled' }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'canceled' }])
     await settled(billing.resume())
     expect(shop.begun).toEqual([])
   })
@@ -325,7 +325,7 @@ describe('which outcomes are handled', () => {
     const { billing, shop, journal } = setUpShop()
     shop.work = fail
     await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, order))
-    await pass(50 * DAY_MS)
+    await advanceTime(50 * DAY_MS)
     const [alert] = await findAlerts(journal)
     if (alert && 'key' in alert) await acknowledgeAlert(journal, alert, byAda)
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })

@@ -7,7 +7,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createTenants } from 'billonce/tenants'
 import { delay, status } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { BASE_URL, coffee, pass, settled, setUp, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 import { byAda, declined, fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'
 import { signedOut, sleep, withoutHandler } from './shop.ts'
@@ -32,7 +32,7 @@ describe('a call', () => {
     const { billing, shop } = setUpShop()
     shop.work = () => sleep(handlerMs)
     expect(await measureMs(billing.charge(coffee, { ...order, ...options }))).toBe(waitMs)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
 
@@ -54,7 +54,7 @@ describe('a call', () => {
     await settled(Promise.all([billing.charge(coffee, order), billing.charge(coffee, order)]))
     expect(shop.begun).toHaveLength(1)
     await settled(billing.charge(coffee, { ...order, background: true }))
-    await pass(0)
+    await advanceTime(0)
     expect(shop.begun).toHaveLength(2)
     shop.work = () => sleep(1000)
     expect(await measureMs(billing.charge(coffee, order))).toBe(1000)
@@ -69,18 +69,18 @@ describe('a call', () => {
       if (outcome.status === 'succeeded') await billing.resume()
     }
     expect(await measureMs(billing.charge(declined, order))).toBe(0)
-    await pass(0)
+    await advanceTime(0)
     expect(shop.handled).toEqual(['order-1 rejected', 'order-1 succeeded'])
     expect(shop.mostRunning).toBe(1)
   })
 
   test('waits for a run that a restart is just beginning', async () => {
-    const { another, shop, journal, leaveDue } = setUpShop()
+    const { anotherClient, shop, journal, leaveDue } = setUpShop()
     await leaveDue('order-1')
     const slow = interceptJournal(journal, ({ method }, run) => (method === 'replace' ? sleep(100).then(run) : run()))
-    const billing = another({ journal: slow })
+    const billing = anotherClient({ journal: slow })
     billing.start()
-    await pass(50)
+    await advanceTime(50)
     await settled(billing.charge(coffee, order).then(() => expect(shop.handled).toHaveLength(1)))
   })
 
@@ -99,14 +99,14 @@ describe('a call', () => {
   test.each(['cancel', 'charge'])(
     'to %s does not say "canceled" of a write that was sent during its wait',
     async (call) => {
-      const { billing, another, shop } = setUpShop()
+      const { billing, anotherClient, shop } = setUpShop()
       shop.work = () => sleep(2000)
-      await settled(another(signedOut).charge(coffee, order))
-      if (call === 'charge') await settled(another(withoutHandler).cancel(orderRef))
+      await settled(anotherClient(signedOut).charge(coffee, order))
+      if (call === 'charge') await settled(anotherClient(withoutHandler).cancel(orderRef))
       const asking = call === 'cancel' ? billing.cancel(orderRef) : billing.charge(coffee, order)
       const result = asking.catch((error: unknown) => (error as NotCancelableError).code)
-      await pass(1000)
-      await settled(another().charge(coffee, { ...order, reopen: true }))
+      await advanceTime(1000)
+      await settled(anotherClient().charge(coffee, { ...order, reopen: true }))
       expect(await settled(result)).toEqual(call === 'cancel' ? 'ERR_NOT_CANCELABLE' : await billing.find(orderRef))
     },
   )
@@ -126,7 +126,7 @@ describe('a call', () => {
     expect(await measureMs(Promise.all(ids(20).map((operationId) => billing.charge(coffee, { operationId }))))).toBe(
       100,
     )
-    await pass(0)
+    await advanceTime(0)
     expect(methods.toSorted()).toEqual([...Array(20).fill('insert'), ...Array(40).fill('replace')])
   })
 
@@ -135,7 +135,7 @@ describe('a call', () => {
     await leaveDue('order-1')
     shop.work = ({ kind }) => kind === 'usage' && hang()
     await settled(billing.recordUsage(usage, { operationId: 'job', background: true }))
-    await pass(0)
+    await advanceTime(0)
     expect(await measureMs(billing.charge(coffee, order))).toBe(0)
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
@@ -149,17 +149,17 @@ test('a client without the option stores no duty, and never lists any', async ()
   billing.start()
   await settled(billing.charge(coffee, order))
   expect(await settled(billing.resume())).not.toHaveProperty('handlersDue')
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   expect(methods).not.toContain('listUnhandled')
   expect((await store.list({}, 10)).entries.map(({ notes }) => notes)).toEqual([undefined])
 })
 
 describe('resume()', () => {
   test('tries each outcome once, without credentials, and counts those that are left', async () => {
-    const { another, shop, leaveDue } = setUpShop()
+    const { anotherClient, shop, leaveDue } = setUpShop()
     for (const id of ids(12)) await leaveDue(id)
     shop.work = ({ operationId }) => sleep(10_000).then(() => operationId.endsWith('1') && fail())
-    const billing = another(signedOut)
+    const billing = anotherClient(signedOut)
     expect(await settled(billing.resume())).toMatchObject({ total: 0, handlersDue: 2 })
     expect(shop.begun).toHaveLength(12)
     expect(shop.mostRunning).toBe(8)
@@ -169,57 +169,57 @@ describe('resume()', () => {
   })
 
   test('waits for the handlers of what it delivers', async () => {
-    const { billing, another, shop } = setUpShop({ client: { concurrency: 2 } })
-    for (const operationId of ids(6)) await settled(another(signedOut).charge(coffee, { operationId }))
+    const { billing, anotherClient, shop } = setUpShop({ client: { concurrency: 2 } })
+    for (const operationId of ids(6)) await settled(anotherClient(signedOut).charge(coffee, { operationId }))
     shop.work = ({ operationId }) => sleep(10_000).then(() => operationId === 'order-0' && fail())
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 6, handlersDue: 1 })
     expect([shop.begun.length, shop.handled.length, shop.mostRunning]).toEqual([6, 5, 2])
   })
 
   test('starts no handler after its time limit, and the next pass begins with the untried ones', async () => {
-    const { another, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
+    const { anotherClient, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
     for (const id of ids(4)) await leaveDue(id)
     shop.work = () => sleep(10_000).then(fail)
-    const resuming = another().resume({ timeLimitMs: 5000 })
+    const resuming = anotherClient().resume({ timeLimitMs: 5000 })
     expect(await measureMs(resuming)).toBe(5000)
     expect(await resuming).toMatchObject({ handlersDue: 4 })
-    await pass(MINUTE_MS)
-    await settled(another().resume({ timeLimitMs: 5000 }))
-    expect(await settled(another().resume({ timeLimitMs: 0 }))).toMatchObject({ handlersDue: 4 })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
+    await settled(anotherClient().resume({ timeLimitMs: 5000 }))
+    expect(await settled(anotherClient().resume({ timeLimitMs: 0 }))).toMatchObject({ handlersDue: 4 })
+    await advanceTime(MINUTE_MS)
     expect(shop.begun).toEqual(ids(4).map((id) => `${id} succeeded`))
   })
 
   test('counts a write that a handler has queued as waiting', async () => {
-    const { billing, another, shop, receiver, leaveDue } = setUpShop()
+    const { billing, anotherClient, shop, fakeApi, leaveDue } = setUpShop()
     await leaveDue('order-1')
-    await settled(another({ ...signedOut, scope: 'other' }).charge(coffee, order))
-    receiver.faults.add(status(503))
+    await settled(anotherClient({ ...signedOut, scope: 'other' }).charge(coffee, order))
+    fakeApi.faults.add(status(503))
     shop.work = () => billing.recordUsage(usage, { ...order, background: true })
     expect(await settled(billing.resume())).toMatchObject({ total: 1, waiting: 1, handlersDue: 0 })
   })
 
   test('does not try an outcome again that its slow scan finds', async () => {
-    const { another, shop, journal } = setUpShop()
-    await settled(another(signedOut).charge(coffee, order))
+    const { anotherClient, shop, journal } = setUpShop()
+    await settled(anotherClient(signedOut).charge(coffee, order))
     shop.work = fail
     const slow = interceptJournal(journal, ({ method }, run) =>
       method === 'listUnhandled' ? sleep(500).then(run) : run(),
     )
-    expect(await settled(another({ journal: slow }).resume())).toMatchObject({ succeeded: 1, handlersDue: 1 })
+    expect(await settled(anotherClient({ journal: slow }).resume())).toMatchObject({ succeeded: 1, handlersDue: 1 })
     expect(shop.begun).toHaveLength(1)
   })
 
   test("of one tenant does not count another's handler", async () => {
-    const { shop, journal, receiver, leaveDue } = setUpShop()
+    const { shop, journal, fakeApi, leaveDue } = setUpShop()
     await leaveDue('order-1', { scope: 'a' })
     const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
     const { onSettled } = shop
-    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials, onSettled })
+    const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, credentials, onSettled })
     shop.work = (_, { scope }) => scope === 'b' && fail()
     const slow = sleep(0).then(() => tenants.client('b').charge(coffee, order))
     await settled(setUp({ journal, client: { scope: 'a', ...signedOut } }).billing.recordUsage(usage, order))
-    receiver.faults.add(delay(1000, { kind: 'usage' }))
+    fakeApi.faults.add(delay(1000, { kind: 'usage' }))
     const resuming = tenants.client('a').resume()
     await settled(slow)
     expect(await settled(resuming)).toMatchObject({ handlersDue: 0 })
@@ -229,10 +229,10 @@ describe('resume()', () => {
     const journal = interceptJournal(memoryJournal(), ({ method }, run) =>
       method === 'listUnhandled' ? Promise.reject(createJournalError()) : run(),
     )
-    const { billing, another, receiver } = setUpShop({ journal })
-    await settled(another(signedOut).charge(coffee, order))
+    const { billing, anotherClient, fakeApi } = setUpShop({ journal })
+    await settled(anotherClient(signedOut).charge(coffee, order))
     await expect(settled(billing.resume())).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
@@ -240,15 +240,15 @@ describe('start()', () => {
   test('looks again when the page wakes up, and no more once it is stopped', async () => {
     const { billing, shop, leaveDue } = setUpShop()
     const stop = billing.start()
-    await pass(1000)
+    await advanceTime(1000)
     await leaveDue('order-1')
     wakeClients()
-    await pass(0)
+    await advanceTime(0)
     expect(shop.begun).toHaveLength(1)
     stop()
     await leaveDue('order-2')
     wakeClients()
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     expect(shop.begun).toHaveLength(1)
   })
 
@@ -257,21 +257,21 @@ describe('start()', () => {
     for (const id of ids(5)) await leaveDue(id)
     shop.work = () => sleep(1000)
     const stop = billing.start()
-    await pass(0)
+    await advanceTime(0)
     stop()
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(shop.begun).toHaveLength(2)
   })
 
   test('keeps the backoff that another client has stored while the run was queued', async () => {
-    const { billing, another, shop, leaveDue } = setUpShop({ client: { concurrency: 1 } })
+    const { billing, anotherClient, shop, leaveDue } = setUpShop({ client: { concurrency: 1 } })
     billing.start()
-    await pass(0)
+    await advanceTime(0)
     for (const id of ids(2)) await leaveDue(id)
     shop.work = ({ operationId }) => (operationId === 'order-0' ? sleep(500) : fail())
-    await pass(30_000)
-    await settled(another().charge(coffee, { operationId: 'order-1' }))
-    await pass(900)
+    await advanceTime(30_000)
+    await settled(anotherClient().charge(coffee, { operationId: 'order-1' }))
+    await advanceTime(900)
     expect(shop.begun).toEqual(['order-0 succeeded', 'order-1 succeeded'])
   })
 
@@ -287,41 +287,41 @@ describe('start()', () => {
     expect(await listAlerts(journal, 0)).toEqual(['callback-due'])
     expect(await listAlerts(withListNewest, 0)).toEqual(['callback-due'])
     billing.start()
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     expect(shop.begun).toEqual(['order-1 succeeded'])
   })
 
   test('runs the due handlers of every page in one scan', async () => {
-    const { another, journal, leaveDue, shop } = setUpShop()
+    const { anotherClient, journal, leaveDue, shop } = setUpShop()
     for (const id of ids(5)) await leaveDue(id)
     const withSmallPages: JournalStore = {
       ...journal,
       listUnhandled: (place, _limit, after) => journal.listUnhandled!(place, 2, after),
     }
 
-    another({ journal: withSmallPages }).start()
-    await pass(1000)
+    anotherClient({ journal: withSmallPages }).start()
+    await advanceTime(1000)
     expect(shop.handled.toSorted()).toEqual(ids(5).map((id) => `${id} succeeded`))
   })
 
   test('reads past the first page', { tags: 'full' }, async () => {
-    const { billing, another, shop } = setUpShop()
-    const [offline, other] = [another(signedOut), another(withoutHandler)]
+    const { billing, anotherClient, shop } = setUpShop()
+    const [offline, other] = [anotherClient(signedOut), anotherClient(withoutHandler)]
     await settled(Promise.all(ids(300).map((operationId) => offline.charge(coffee, { operationId }))))
     await settled(other.resume())
     billing.start()
-    await pass(1000)
+    await advanceTime(1000)
     expect(new Set(shop.begun).size).toBe(300)
   })
 })
 
 describe('one client at a time', () => {
   test('runs each handler when three start together', async () => {
-    const { another, shop, leaveDue, journal } = setUpShop()
+    const { anotherClient, shop, leaveDue, journal } = setUpShop()
     for (const id of ids(10)) await leaveDue(id)
     shop.work = () => sleep(45_000)
-    for (const ms of [1, 1, 3]) another({ journal: slowJournal(journal, ms) }).start()
-    await pass(10 * MINUTE_MS)
+    for (const ms of [1, 1, 3]) anotherClient({ journal: slowJournal(journal, ms) }).start()
+    await advanceTime(10 * MINUTE_MS)
     expect(shop.begun.toSorted()).toEqual(ids(10).map((id) => `${id} succeeded`))
   })
 
@@ -329,26 +329,26 @@ describe('one client at a time', () => {
     ['the next revision', declined, { revision: 2 }, 'rejected'],
     ['a reopened entry', coffee, { reopen: true }, 'canceled'],
   ])('so the success of %s is handled after the "no"', async (_, first, options, no) => {
-    const { billing, another, shop } = setUpShop()
+    const { billing, anotherClient, shop } = setUpShop()
     shop.work = () => sleep(20_000)
-    await settled((no === 'canceled' ? another(signedOut) : billing).charge(first, order))
+    await settled((no === 'canceled' ? anotherClient(signedOut) : billing).charge(first, order))
     if (no === 'canceled') await settled(billing.cancel(orderRef))
-    expect(await measureMs(another().charge(coffee, { ...order, ...options }))).toBe(0)
-    await pass(MINUTE_MS)
+    expect(await measureMs(anotherClient().charge(coffee, { ...order, ...options }))).toBe(0)
+    await advanceTime(MINUTE_MS)
     expect(shop.handled).toEqual([`order-1 ${no}`, 'order-1 succeeded'])
     expect(shop.mostRunning).toBe(1)
   })
 
   test('and no "no" after a success that was handled while the lease was being stored', async () => {
-    const { billing, another, shop, journal } = setUpShop()
+    const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = fail
     await settled(billing.charge(declined, order))
     shop.work = () => {}
     // The next revision is stored between this client's read and its write, and is not dropped by the other client.
     const slow = interceptJournal(journal, ({ method }, run) => (method === 'replace' ? sleep(1000).then(run) : run()))
-    const resuming = another({ journal: slow }).resume()
-    await pass(500)
-    await settled(another(withoutHandler).charge(coffee, { ...order, revision: 2 }))
+    const resuming = anotherClient({ journal: slow }).resume()
+    await advanceTime(500)
+    await settled(anotherClient(withoutHandler).charge(coffee, { ...order, revision: 2 }))
     await settled(resuming)
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
@@ -357,62 +357,62 @@ describe('one client at a time', () => {
     ['at once if its holder is gone', true, 0],
     ['otherwise when it has expired', false, 90_000],
   ])('and a lease is taken over %s', async (_, isGone, atMs) => {
-    const { billing, another, shop, journal } = setUpShop()
+    const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = hang
     await settled(billing.charge(coffee, { ...order, background: true }))
-    await pass(0)
+    await advanceTime(0)
     await settled(billing.close({ withinMs: 0 }))
     shop.work = () => {}
-    const next = another({ journal: { ...journal, isGone: () => Promise.resolve(isGone) } })
+    const next = anotherClient({ journal: { ...journal, isGone: () => Promise.resolve(isGone) } })
     if (atMs > 0) {
-      await pass(atMs - 1)
+      await advanceTime(atMs - 1)
       expect(await settled(next.resume())).toMatchObject({ handlersDue: 1 })
-      await pass(1)
+      await advanceTime(1)
     }
     await settled(next.resume())
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
 
   test('and a first card that is declined late is not handled beside the second', async () => {
-    const { another, shop, receiver } = setUpShop({ client: { dialect: { ...standard(), takesByName: true } } })
-    receiver.faults.add(delay(1000, { times: 1 }))
-    const first = another().charge(declined, order)
-    await pass(100)
-    await settled(another().charge(coffee, order))
+    const { anotherClient, shop, fakeApi } = setUpShop({ client: { dialect: { ...standard(), takesByName: true } } })
+    fakeApi.faults.add(delay(1000, { times: 1 }))
+    const first = anotherClient().charge(declined, order)
+    await advanceTime(100)
+    await settled(anotherClient().charge(coffee, order))
     await settled(first)
-    await pass(0)
+    await advanceTime(0)
     expect(shop.begun).toEqual(['order-1 succeeded'])
   })
 
   test('and a run that outlasts its lease leaves the lease of the next one', async () => {
-    const { billing, another, shop, journal } = setUpShop()
+    const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = () => (shop.begun.length === 1 ? sleep(1000).then(fail) : hang())
     await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
     // To this client, the first one seems to be gone.
-    void another({ journal: { ...journal, isGone: () => Promise.resolve(true) } }).resume()
-    await pass(2000)
-    expect(await settled(another().resume())).toMatchObject({ handlersDue: 1 })
+    void anotherClient({ journal: { ...journal, isGone: () => Promise.resolve(true) } }).resume()
+    await advanceTime(2000)
+    expect(await settled(anotherClient().resume())).toMatchObject({ handlersDue: 1 })
     expect(shop.begun).toHaveLength(2)
   })
 
   test('and the failure of a "no" puts no backoff on the success that has replaced it', async () => {
-    const { billing, another, shop, journal } = setUpShop()
+    const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = () => sleep(10_000).then(fail)
-    await settled(another(signedOut).charge(coffee, order))
+    await settled(anotherClient(signedOut).charge(coffee, order))
     await settled(billing.cancel(orderRef))
-    await settled(another(withoutHandler).charge(coffee, { ...order, reopen: true }))
-    await pass(MINUTE_MS)
+    await settled(anotherClient(withoutHandler).charge(coffee, { ...order, reopen: true }))
+    await advanceTime(MINUTE_MS)
     expect((await journal.list({}, 1)).entries[0]?.notes).toEqual({ onSettled: { unseen: true } })
   })
 
   test('and a process that was frozen for longer than its lease runs nothing', async () => {
-    const { another, shop, journal } = setUpShop()
+    const { anotherClient, shop, journal } = setUpShop()
     const frozen = interceptJournal(journal, async ({ method }, run) => {
       const result = await run()
       if (method === 'replace') vi.setSystemTime(Date.now() + 2 * MINUTE_MS)
       return result
     })
-    await settled(another({ journal: frozen }).charge(coffee, order))
+    await settled(anotherClient({ journal: frozen }).charge(coffee, order))
     expect(shop.begun).toEqual([])
   })
 
@@ -420,42 +420,42 @@ describe('one client at a time', () => {
     ['a lease', hang],
     ['a backoff', fail],
   ])('and %s does not last for as long as the clock was set back', async (_, work) => {
-    const { billing, another, shop } = setUpShop()
+    const { billing, anotherClient, shop } = setUpShop()
     shop.work = work
-    const next = another()
+    const next = anotherClient()
     next.start()
     await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
     await settled(billing.close({ withinMs: 0 }))
     shop.work = () => {}
     vi.setSystemTime(Date.now() - 600 * MINUTE_MS)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
 })
 
 describe('close()', () => {
   test('awaits the running handlers, and starts no other', async () => {
-    const { billing, another, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
+    const { billing, anotherClient, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
     for (const id of ids(5)) await leaveDue(id)
     shop.work = () => sleep(10_000)
     billing.start()
-    await pass(0)
+    await advanceTime(0)
     expect(await measureMs(billing.close())).toBe(10_000)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(shop.begun).toHaveLength(2)
-    await settled(another().resume())
+    await settled(anotherClient().resume())
     expect(shop.begun).toHaveLength(5)
   })
 
   test.each([0, 50])('leaves a receipt that is stored meanwhile to the next start (journal: %i ms)', async (ms) => {
-    const { another, shop, journal } = setUpShop({ receiver: { latencyMs: 1000 } })
-    const billing = another({ journal: ms ? slowJournal(journal, ms) : journal })
+    const { anotherClient, shop, journal } = setUpShop({ fakeApi: { latencyMs: 1000 } })
+    const billing = anotherClient({ journal: ms ? slowJournal(journal, ms) : journal })
     const charging = billing.charge(coffee, order)
-    await pass(ms ? 1120 : 500)
+    await advanceTime(ms ? 1120 : 500)
     await settled(billing.close())
     expect((await charging).status).toBe('succeeded')
     expect(shop.begun).toEqual([])
-    await settled(another().resume())
+    await settled(anotherClient().resume())
     expect(shop.begun).toEqual(['order-1 succeeded'])
   })
 
@@ -465,7 +465,7 @@ describe('close()', () => {
     billing.start()
     await settled(billing.charge(coffee, order))
     expect(await measureMs(billing.close({ withinMs: 3000 }))).toBe(3000)
-    await pass(0)
+    await advanceTime(0)
     expect(vi.getTimerCount()).toBe(0)
     expect(shop.logged).not.toHaveBeenCalled()
   })
@@ -482,48 +482,48 @@ test('waitUntil gets a run that outlasts its call', async () => {
 
 describe('a handler that fails', () => {
   test('is logged, retried with backoff, and at once after a restart', async () => {
-    const { billing, another, shop, receiver } = setUpShop()
+    const { billing, anotherClient, shop, fakeApi } = setUpShop()
     shop.work = fail
     billing.start()
     const { key } = await settled(billing.charge(coffee, order))
     expect(shop.logged.mock.calls).toEqual([[expect.stringContaining(key), new Error('The database is away.')]])
-    await pass(10_000)
+    await advanceTime(10_000)
     expect(shop.begun.length).toBeGreaterThanOrEqual(3)
-    await pass(60 * MINUTE_MS)
+    await advanceTime(60 * MINUTE_MS)
     expect(shop.begun.length).toBeGreaterThan(12)
     expect(shop.begun.length).toBeLessThan(22)
     await settled(billing.close())
     shop.work = () => {}
-    another().start()
-    await pass(0)
+    anotherClient().start()
+    await advanceTime(0)
     expect(shop.handled).toEqual(['order-1 succeeded'])
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('by hanging for a minute is retried, and delays no write', async () => {
-    const { billing, shop, receiver } = setUpShop({ client: { concurrency: 2 } })
+    const { billing, shop, fakeApi } = setUpShop({ client: { concurrency: 2 } })
     shop.work = hang
     billing.start()
     for (const operationId of ids(6)) await settled(billing.recordUsage(usage, { operationId, background: true }))
-    await pass(1000)
-    expect(receiver.ledger.effects).toHaveLength(6)
+    await advanceTime(1000)
+    expect(fakeApi.ledger.effects).toHaveLength(6)
     shop.work = () => {}
-    await pass(58_000)
+    await advanceTime(58_000)
     expect(shop.begun).toHaveLength(2)
-    await pass(5000)
+    await advanceTime(5000)
     expect(shop.handled).toHaveLength(6)
     expect(shop.logged).toHaveBeenCalledTimes(2)
   })
 
   test('waits behind an outcome that was not tried yet', async () => {
-    const { billing, another, shop } = setUpShop({ client: { concurrency: 1 } })
+    const { billing, anotherClient, shop } = setUpShop({ client: { concurrency: 1 } })
     shop.work = fail
-    for (const operationId of ids(5, 'bad')) await settled(another().charge(coffee, { operationId }))
+    for (const operationId of ids(5, 'bad')) await settled(anotherClient().charge(coffee, { operationId }))
     shop.work = ({ kind }) => kind === 'charge' && hang()
     billing.start()
-    await pass(1000)
+    await advanceTime(1000)
     await settled(billing.recordUsage(usage, { operationId: 'good', background: true }))
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     expect(shop.handled).toEqual(['good succeeded'])
   })
 
@@ -531,9 +531,9 @@ describe('a handler that fails', () => {
     const { billing, shop, journal } = setUpShop()
     shop.work = fail
     await settled(billing.charge(coffee, order))
-    await pass(30 * MINUTE_MS - 1)
+    await advanceTime(30 * MINUTE_MS - 1)
     expect(await listAlerts(journal)).toEqual([])
-    await pass(1)
+    await advanceTime(1)
     expect(await findAlerts(journal)).toMatchObject([{ reason: 'callback-due', detail: 'onSettled', ...order }])
     shop.work = () => {}
     await settled(billing.resume())
@@ -541,12 +541,12 @@ describe('a handler that fails', () => {
   })
 
   test('hides no rejection, and its acknowledgment cancels nothing and blocks no retry', async () => {
-    const { billing, shop, journal, receiver } = setUpShop({ client: { operationIds: 'local' } })
-    receiver.faults.add(status(400, { times: 2, body: { error: { code: 'bad_deploy' } } }))
+    const { billing, shop, journal, fakeApi } = setUpShop({ client: { operationIds: 'local' } })
+    fakeApi.faults.add(status(400, { times: 2, body: { error: { code: 'bad_deploy' } } }))
     shop.work = ({ operationId }) => operationId === 'failing' && fail()
     for (const operationId of ['ignored', 'failing'])
       await settled(billing.recordUsage(usage, { operationId, background: true }))
-    await pass(30 * MINUTE_MS)
+    await advanceTime(30 * MINUTE_MS)
     const alerts = (await findAlerts(journal)) as EntryAlert[]
     expect(alerts.map(({ operationId, reason }) => `${operationId} ${reason}`).toSorted()).toEqual([
       'failing callback-due',
@@ -567,7 +567,7 @@ describe('a handler that fails', () => {
 })
 
 test.each([0, 5, 50])('a rejection that the caller got raises no alert if clearing it takes %i ms', async (ms) => {
-  const { another, shop, journal } = setUpShop()
+  const { anotherClient, shop, journal } = setUpShop()
   const racing = interceptJournal(journal, async ({ method, args }, run) => {
     const isClearing = method === 'replace' && !JSON.stringify(args).includes('"notes":{"unseen"')
     const isOfHandler = JSON.stringify(args).includes('"done"')
@@ -575,40 +575,40 @@ test.each([0, 5, 50])('a rejection that the caller got raises no alert if cleari
     return await run()
   })
   shop.work = () => sleep(2)
-  await settled(another({ journal: racing }).charge(declined, order))
-  await pass(60 * MINUTE_MS)
+  await settled(anotherClient({ journal: racing }).charge(declined, order))
+  await advanceTime(60 * MINUTE_MS)
   expect(await listAlerts(journal)).toEqual([])
   expect(shop.begun).toEqual(['order-1 rejected'])
 })
 
 test('a failure that evidence reports while the caller gets its 3-D Secure link still raises an alert', async () => {
-  const { another, journal } = setUpShop()
+  const { anotherClient, journal } = setUpShop()
   let updates = 0
   const slow = interceptJournal(journal, ({ method }, run) =>
     method === 'replace' && (updates += 1) === 2 ? sleep(100).then(run) : run(),
   )
-  const charging = another({ journal: slow }).charge({ ...coffee, paymentMethod: 'pm_requires_action' }, order)
-  await pass(50)
-  await settled(recordEvidence(another(), orderRef, { source: 'look-up', found: 'not-applied' }))
+  const charging = anotherClient({ journal: slow }).charge({ ...coffee, paymentMethod: 'pm_requires_action' }, order)
+  await advanceTime(50)
+  await settled(recordEvidence(anotherClient(), orderRef, { source: 'look-up', found: 'not-applied' }))
   expect((await settled(charging)).status).toBe('accepted')
-  await pass(MINUTE_MS)
+  await advanceTime(MINUTE_MS)
   expect(await listAlerts(journal)).toEqual(['rejected'])
 })
 
 test.each(['start', 'resume'] as const)('tenants.%s() visits scopes that have only due handlers', async (method) => {
-  const { shop, journal, receiver, leaveDue } = setUpShop()
+  const { shop, journal, fakeApi, leaveDue } = setUpShop()
   const scopes = ids(20, 'org')
   for (const scope of scopes) await leaveDue('order-1', { scope })
   await leaveDue('order-2', { baseUrl: 'https://other.test/' })
   const { onSettled } = shop
-  const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: receiver.fetch, ...signedOut, onSettled })
+  const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, ...signedOut, onSettled })
   shop.work = (_, { scope }) => sleep(1000).then(() => scope === 'org-3' && shop.begun.length <= 20 && fail())
   if (method === 'start') tenants.start()
   else expect(await settled(tenants.resume())).toMatchObject({ handlersDue: 1 })
-  await pass(10_000)
+  await advanceTime(10_000)
   expect(new Set(shop.calls.map(([, { scope }]) => scope))).toEqual(new Set(scopes))
   expect(shop.handled).toHaveLength(method === 'start' ? 20 : 19)
   await settled(tenants.close())
-  await pass(0)
+  await advanceTime(0)
   expect(vi.getTimerCount()).toBe(0)
 })

@@ -57,8 +57,8 @@ export function setUpShop(options: Parameters<typeof setUp>[0] = {}) {
   const world = setUp({ ...options, client: { onSettled: shop.onSettled, ...options.client } })
   /** Leaves a charge whose handler is due and untried: a client with the handler stores it, and one without sends it. */
   const leaveDue = async (operationId: string, more: Partial<BillingClientOptions> = {}): Promise<void> => {
-    await settled(world.another({ ...more, ...signedOut }).charge(coffee, { operationId }))
-    await settled(world.another({ ...more, ...withoutHandler }).charge(coffee, { operationId }))
+    await settled(world.anotherClient({ ...more, ...signedOut }).charge(coffee, { operationId }))
+    await settled(world.anotherClient({ ...more, ...withoutHandler }).charge(coffee, { operationId }))
   }
   return { ...world, shop, leaveDue }
 }

@@ -52,14 +52,14 @@ const runProgram = async (name: string, ...args: string[]) =>
   ])
 
 function setUp(journal: JournalStore) {
-  const receiver = createFakeApi({ accounts: findAccount })
-  const options = { baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials: getCredentials }
+  const fakeApi = createFakeApi({ accounts: findAccount })
+  const options = { baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, credentials: getCredentials }
   const tenants = createTenants(options)
   onTestFinished(async () => {
     await tenants.close()
     await journal.close()
   })
-  return { tenants, receiver, options }
+  return { tenants, fakeApi, options }
 }
 
 // Only on Linux can a worker tell that the holder of a lease has died.
@@ -70,13 +70,13 @@ test.runIf(process.platform === 'linux').each(['SQLite', 'PostgreSQL'])(
     await expect(runProgram('killed-worker.ts', name === 'SQLite' ? path : server.url)).rejects.toMatchObject({
       signal: SELF_KILL_SIGNAL,
     })
-    const { tenants, receiver } = setUp(name === 'SQLite' ? sqliteJournal({ path }) : postgresJournal({ pool }))
+    const { tenants, fakeApi } = setUp(name === 'SQLite' ? sqliteJournal({ path }) : postgresJournal({ pool }))
 
     // With a backlog, `start()` first waits for a random part of two seconds.
     const random = vi.spyOn(Math, 'random').mockReturnValue(0.05)
     onTestFinished(() => random.mockRestore())
     tenants.start()
-    await expect.poll(() => listBilled(receiver), WAIT).toEqual(['counting', 'sending'])
+    await expect.poll(() => listBilled(fakeApi), WAIT).toEqual(['counting', 'sending'])
   },
 )
 
@@ -85,17 +85,17 @@ test.each(['SQLite', 'PostgreSQL'])('two concurrent resume() calls bill each ten
     name === 'SQLite'
       ? sqliteJournal({ path: join(folder, 'resume.sqlite') })
       : postgresJournal({ pool, schema: 'resume' })
-  const { tenants, receiver, options } = setUp(open())
+  const { tenants, fakeApi, options } = setUp(open())
   const otherJournal = open()
   await leaveUsage({ journal: otherJournal }, ['a', 'b', 'c'], 2)
   await Promise.all([tenants.resume(), createTenants({ ...options, journal: otherJournal }).resume()])
   await otherJournal.close()
-  expect(listBilled(receiver)).toEqual(['a', 'a', 'b', 'b', 'c', 'c'])
+  expect(listBilled(fakeApi)).toEqual(['a', 'a', 'b', 'b', 'c', 'c'])
   expect(await options.journal.countOpen()).toEqual([])
 })
 
 test('delivers what another process commits with enqueueIn, and nothing that it rolls back', async () => {
-  const { tenants: worker, receiver } = setUp(postgresJournal({ pool, schema: 'outbox', pollMs: 20 }))
+  const { tenants: worker, fakeApi } = setUp(postgresJournal({ pool, schema: 'outbox', pollMs: 20 }))
   const { tenants: web } = setUp(postgresJournal({ pool, schema: 'outbox' }))
   await worker.resume()
   worker.start()
@@ -107,14 +107,14 @@ test('delivers what another process commits with enqueueIn, and nothing that it 
     await transaction.query(scope)
   }
   transaction.release()
-  await expect.poll(() => listBilled(receiver), WAIT).toEqual(['COMMIT'])
+  await expect.poll(() => listBilled(fakeApi), WAIT).toEqual(['COMMIT'])
 })
 
 test(
   '500 started clients share one poller on PostgreSQL, which wakes only the scope with an entry',
   { tags: 'full' },
   async () => {
-    const { receiver, options } = setUp(postgresJournal({ pool, schema: 'started', pollMs: 100 }))
+    const { fakeApi, options } = setUp(postgresJournal({ pool, schema: 'started', pollMs: 100 }))
     await options.journal.countOpen()
     const clients = Array.from({ length: 500 }, (_, number) =>
       createBillingClient({ ...options, scope: `org_${number}` }),
@@ -124,7 +124,7 @@ test(
     for (const billing of clients) billing.start()
     await sleep(500)
     await leaveUsage({ journal: options.journal }, ['org_7', 'not_started'])
-    await expect.poll(() => listBilled(receiver), WAIT).toEqual(['org_7'])
+    await expect.poll(() => listBilled(fakeApi), WAIT).toEqual(['org_7'])
     await Promise.all(clients.map((billing) => billing.close()))
     expect(queries.length).toBeLessThan(30 + (performance.now() - beganAtMs) / 100)
     await sleep(200)

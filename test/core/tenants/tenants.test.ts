@@ -8,7 +8,7 @@ import type { TenantsOptions } from 'billonce/tenants'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { BASE_URL, coffee, pass, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { createTelemetry } from '../../telemetry/in-memory-sdk.ts'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 import { findAccount, getCredentials, leaveUsage, listBilled, usage } from './accounts.ts'
@@ -27,15 +27,15 @@ const note = defineWrite({
 })
 
 function setUp(options: Partial<TenantsOptions> = {}, server: ReceiverOptions = {}) {
-  const receiver = createFakeApi({ accounts: findAccount, ...server })
+  const fakeApi = createFakeApi({ accounts: findAccount, ...server })
   const journal = options.journal ?? memoryJournal()
-  const all = { baseUrl: BASE_URL, journal, fetch: receiver.fetch, credentials: getCredentials, ...options }
+  const all = { baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, credentials: getCredentials, ...options }
   const tenants = createTenants(all)
   const events: (BillingEvent & { scope: string | undefined })[] = []
   tenants.subscribe((event, scope) => events.push({ ...event, scope }))
   const leave = (scopes: readonly string[], count = 1, more: Partial<BillingClientOptions> = {}) =>
     settled(leaveUsage({ journal, ...more }, scopes, count))
-  return { tenants, receiver, journal, events, leave, options: all }
+  return { tenants, fakeApi, journal, events, leave, options: all }
 }
 
 describe('options', () => {
@@ -55,19 +55,19 @@ describe('options', () => {
 
 describe("a tenant's client", () => {
   test('derives the same keys as an ordinary client, and sends with its own credentials', async () => {
-    const { tenants, receiver, options } = setUp()
+    const { tenants, fakeApi, options } = setUp()
     const first = await settled(tenants.client('a').recordUsage(usage('a'), job))
     await settled(tenants.client('b').recordUsage(usage('b'), job))
     const ordinary = createBillingClient({ ...options, scope: 'a' })
     expect(await settled(ordinary.recordUsage(usage('a'), job))).toMatchObject({ key: first.key, source: 'journal' })
-    expect(listBilled(receiver)).toEqual(['a', 'b'])
+    expect(listBilled(fakeApi)).toEqual(['a', 'b'])
     expect(await tenants.client('b').find({ key: first.key })).toBeUndefined()
   })
 
   test('shares one request with concurrent calls on other clients of the scope', async () => {
-    const { tenants, receiver } = setUp({}, { latencyMs: 5000 })
+    const { tenants, fakeApi } = setUp({}, { latencyMs: 5000 })
     await settled(Promise.all([1, 2, 3].map(() => tenants.client('a').charge(coffee, job))))
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
   test('keeps working after another job has closed its client', async () => {
@@ -87,12 +87,12 @@ describe("a tenant's client", () => {
   })
 
   test('works with a meter', async () => {
-    const { tenants, receiver } = setUp()
+    const { tenants, fakeApi } = setUp()
     const meters = ['a', 'b'].map((scope) => meter(tenants.client(scope), 'tokens', { customer: scope }))
     await settled(Promise.all(meters.flatMap((tokens) => [tokens.add(2), tokens.add(3)])))
-    await pass(11_000)
-    expect(listBilled(receiver)).toEqual(['a', 'b'])
-    expect(receiver.ledger.effects.map(({ params }) => params['quantity'])).toEqual([5, 5])
+    await advanceTime(11_000)
+    expect(listBilled(fakeApi)).toEqual(['a', 'b'])
+    expect(fakeApi.ledger.effects.map(({ params }) => params['quantity'])).toEqual([5, 5])
   })
 
   test('has its own maxBacklog', async () => {
@@ -106,68 +106,68 @@ describe("a tenant's client", () => {
 
 describe('start()', () => {
   test('delivers scopes that this process has never used, but no other endpoint', async () => {
-    const { tenants, receiver, leave, events } = setUp()
+    const { tenants, fakeApi, leave, events } = setUp()
     await leave(listScopes(30))
     await leave(['elsewhere'], 2, { baseUrl: 'https://elsewhere.test' })
     tenants.start()
-    await pass(1000)
-    expect(listBilled(receiver)).toEqual(listScopes(30).toSorted())
+    await advanceTime(1000)
+    expect(listBilled(fakeApi)).toEqual(listScopes(30).toSorted())
     await leave(['late'])
-    await pass(120_000)
-    expect(listBilled(receiver)).toContain('late')
-    expect(receiver.ledger.requests).toHaveLength(31)
+    await advanceTime(120_000)
+    expect(listBilled(fakeApi)).toContain('late')
+    expect(fakeApi.ledger.requests).toHaveLength(31)
     expect(events.filter(({ type }) => type === 'left-alone')).toMatchObject([{ why: 'other-endpoint', count: 2 }])
   })
 
   test('sends the open batch of a meter whose process has ended', async () => {
-    const { tenants, receiver, options } = setUp()
+    const { tenants, fakeApi, options } = setUp()
     const before = createTenants(options)
     await settled(meter(before.client('a'), 'tokens', { customer: 'a' }).add(19))
     await settled(before.close())
     tenants.start()
-    await pass(11_000)
-    expect(receiver.ledger.effects).toMatchObject([{ account: 'a', params: { quantity: 19 } }])
+    await advanceTime(11_000)
+    expect(fakeApi.ledger.effects).toMatchObject([{ account: 'a', params: { quantity: 19 } }])
   })
 
   test('continues a call that ran out of attempts without waiting for the next poll', async () => {
-    const { tenants, receiver } = setUp({ retry: { maxAttempts: 1 } }, { faults: [loseResponse({ request: 1 })] })
+    const { tenants, fakeApi } = setUp({ retry: { maxAttempts: 1 } }, { faults: [loseResponse({ request: 1 })] })
     tenants.start()
-    await pass(1000)
+    await advanceTime(1000)
     const { key } = await settled(tenants.client('a').recordUsage(usage('a'), job))
-    await pass(3000)
+    await advanceTime(3000)
     expect(await tenants.client('a').find({ key })).toMatchObject({ status: 'succeeded' })
-    expect(listBilled(receiver)).toEqual(['a'])
+    expect(listBilled(fakeApi)).toEqual(['a'])
   })
 
   test('sends nothing while the credentials belong to another scope, and recovers', async () => {
     let isMixedUp = true
-    const { tenants, receiver, leave, events } = setUp({
+    const { tenants, fakeApi, leave, events } = setUp({
       credentials: (request) => getCredentials(isMixedUp ? { ...request, scope: 'b' } : request),
     })
     await leave(['a', 'b'])
     tenants.start()
-    await pass(60_000)
-    expect(receiver.ledger.requests).toHaveLength(1)
-    expect(listBilled(receiver)).toEqual(['b'])
+    await advanceTime(60_000)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    expect(listBilled(fakeApi)).toEqual(['b'])
     expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'other-login', scope: 'a' }))
     isMixedUp = false
-    await pass(31_000)
-    expect(listBilled(receiver)).toEqual(['a', 'b'])
+    await advanceTime(31_000)
+    expect(listBilled(fakeApi)).toEqual(['a', 'b'])
   })
 
   test('stops when every start() was stopped, and can start again', async () => {
-    const { tenants, receiver, leave } = setUp({ concurrency: 1 }, { latencyMs: 1000 })
+    const { tenants, fakeApi, leave } = setUp({ concurrency: 1 }, { latencyMs: 1000 })
     await leave(['a'], 20)
     const [stopFirst, stopSecond] = [tenants.start(), tenants.start()]
     stopFirst()
     stopFirst()
-    await pass(2500)
+    await advanceTime(2500)
     stopSecond()
-    await pass(120_000)
-    expect(receiver.ledger.effects).toHaveLength(3)
+    await advanceTime(120_000)
+    expect(fakeApi.ledger.effects).toHaveLength(3)
     tenants.start()
-    await pass(30_000)
-    expect(receiver.ledger.effects).toHaveLength(20)
+    await advanceTime(30_000)
+    expect(fakeApi.ledger.effects).toHaveLength(20)
   })
 
   test('recovers from a failed poll', async () => {
@@ -175,25 +175,25 @@ describe('start()', () => {
     const journal = interceptJournal(memoryJournal(), (_call, run) =>
       isDown ? Promise.reject(createJournalError()) : run(),
     )
-    const { tenants, receiver, leave, events } = setUp({ journal })
+    const { tenants, fakeApi, leave, events } = setUp({ journal })
     await leave(['a'])
     isDown = true
     tenants.start()
-    await pass(1000)
+    await advanceTime(1000)
     expect(events).toMatchObject([{ type: 'storage-fault', scope: undefined }])
     isDown = false
-    await pass(30_000)
-    expect(listBilled(receiver)).toEqual(['a'])
+    await advanceTime(30_000)
+    expect(listBilled(fakeApi)).toEqual(['a'])
   })
 
   test('starts many backlogs gradually', async () => {
-    const { tenants, receiver, leave } = setUp({}, { latencyMs: 5000 })
+    const { tenants, fakeApi, leave } = setUp({}, { latencyMs: 5000 })
     await leave(listScopes(40))
     tenants.start()
-    await pass(50)
-    expect(receiver.ledger.requests).toHaveLength(8)
-    await pass(500)
-    expect(receiver.ledger.requests).toHaveLength(40)
+    await advanceTime(50)
+    expect(fakeApi.ledger.requests).toHaveLength(8)
+    await advanceTime(500)
+    expect(fakeApi.ledger.requests).toHaveLength(40)
   })
 
   test('limits concurrent journal calls so that a slow journal does not hold up a foreground call', async () => {
@@ -206,12 +206,12 @@ describe('start()', () => {
       pending -= 1
       return await run()
     })
-    const { tenants, receiver, leave } = setUp({ journal })
+    const { tenants, fakeApi, leave } = setUp({ journal })
     await leave(listScopes(40))
     isSlow = true
     tenants.start()
-    await pass(25_000)
-    expect(receiver.ledger.effects).toHaveLength(40)
+    await advanceTime(25_000)
+    expect(fakeApi.ledger.effects).toHaveLength(40)
     expect(mostPending).toBe(8)
   })
 
@@ -232,22 +232,22 @@ describe('start()', () => {
     await settled(tenants.client('b').charge(coffee, job))
     expect(before).toBe('accepted')
     tenants.start()
-    await pass(1000)
+    await advanceTime(1000)
     expect(asked).toEqual(['Bearer a', 'Bearer b'])
     expect(await tenants.client('a').find({ key })).toMatchObject({ status: 'succeeded' })
   })
 
   test('reports unknown kinds as one total, and delivers them once any scope has used the definition', async () => {
-    const { tenants, receiver, options, events } = setUp()
+    const { tenants, fakeApi, options, events } = setUp()
     const other = createTenants({ ...options, credentials: () => Promise.reject(new Error('No key.')) })
     for (const scope of ['a', 'b']) await settled(other.client(scope).write(note, usage(scope), job))
     const totals = (): unknown[] => events.flatMap((event) => (event.type === 'left-alone' ? [event.count] : []))
     tenants.start()
-    await pass(120_000)
+    await advanceTime(120_000)
     expect(totals()).toEqual([1, 2])
     await settled(tenants.client('c').write(note, usage('c'), job))
-    await pass(61_000)
-    expect(listBilled(receiver)).toEqual(['a', 'b', 'c'])
+    await advanceTime(61_000)
+    expect(listBilled(fakeApi)).toEqual(['a', 'b', 'c'])
     expect(totals().at(-1)).toBe(0)
   })
 
@@ -258,9 +258,9 @@ describe('start()', () => {
       const { tenants, leave } = setUp({ journal })
       await leave(scopes)
       const stop = tenants.start()
-      await pass(10_000)
+      await advanceTime(10_000)
       calls = 0
-      await pass(300_000)
+      await advanceTime(300_000)
       stop()
       return calls
     }
@@ -283,27 +283,27 @@ describe.each(['start', 'resume'] as const)('%s() does not delay a tenant', (met
   }
 
   test.each(Object.entries(cases))('behind other tenants with %s', async (_name, [options, server]) => {
-    const { tenants, receiver, leave } = setUp(options, server)
+    const { tenants, fakeApi, leave } = setUp(options, server)
     await leave(listScopes(20, 'bad'), 2)
     await leave(['good'], 5)
     void tenants[method]()
-    await pass(1000)
-    expect(listBilled(receiver)).toEqual(Array.from({ length: 5 }, () => 'good'))
+    await advanceTime(1000)
+    expect(listBilled(fakeApi)).toEqual(Array.from({ length: 5 }, () => 'good'))
   })
 
   test("behind another tenant's backlog", async () => {
-    const { tenants, receiver, leave } = setUp({}, { latencyMs: 500 })
+    const { tenants, fakeApi, leave } = setUp({}, { latencyMs: 500 })
     await leave(['big'], 100)
     await leave(['small'])
     void tenants[method]()
-    await pass(600)
-    expect(listBilled(receiver)).toContain('small')
+    await advanceTime(600)
+    expect(listBilled(fakeApi)).toContain('small')
   })
 })
 
 describe('resume()', () => {
   test('adds up the results of all scopes', async () => {
-    const { tenants, receiver, leave } = setUp({
+    const { tenants, fakeApi, leave } = setUp({
       credentials: (request) => getCredentials(request.scope === 'c' ? { ...request, scope: 'a' } : request),
     })
     await leave(['a', 'b', 'c'], 2)
@@ -313,25 +313,25 @@ describe('resume()', () => {
     expect(summary).toMatchObject({ total: 6, succeeded: 4, waiting: 2, failed: 0 })
     expect(summary.elsewhere).toEqual([{ endpoint: 'https://elsewhere.test/', scope: 'd', count: 1 }])
     expect(progress).toEqual({ done: 6, found: 6 })
-    expect(listBilled(receiver)).toEqual(['a', 'a', 'b', 'b'])
+    expect(listBilled(fakeApi)).toEqual(['a', 'a', 'b', 'b'])
   })
 
   test('throws if one scope cannot be listed, after delivering the others', async () => {
     const journal = interceptJournal(memoryJournal(), ({ method, args }, run) =>
       method === 'listDeliverable' && Object(args[0]).scope === 'a' ? Promise.reject(createJournalError()) : run(),
     )
-    const { tenants, receiver, leave } = setUp({ journal }, { latencyMs: 500 })
+    const { tenants, fakeApi, leave } = setUp({ journal }, { latencyMs: 500 })
     await leave(['a', 'b'])
     await expect(settled(tenants.resume())).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE' })
-    expect(listBilled(receiver)).toEqual(['b'])
+    expect(listBilled(fakeApi)).toEqual(['b'])
   })
 })
 
 test('close() waits for requests in flight, and then no scope sends', async () => {
-  const { tenants, receiver, leave } = setUp({}, { latencyMs: 1000 })
+  const { tenants, fakeApi, leave } = setUp({}, { latencyMs: 1000 })
   tenants.start()
   const { key } = await settled(tenants.client('a').recordUsage(usage('a'), { ...job, background: true }))
-  await pass(100)
+  await advanceTime(100)
   await settled(tenants.close())
   expect(await tenants.client('a').find({ key })).toMatchObject({ status: 'succeeded' })
   const closed = { name: 'ClientClosedError' }
@@ -340,8 +340,8 @@ test('close() waits for requests in flight, and then no scope sends', async () =
   await expect(tenants.resume()).rejects.toMatchObject(closed)
   expect(() => tenants.start()).toThrow(expect.objectContaining(closed))
   await leave(['b'])
-  await pass(60_000)
-  expect(receiver.ledger.requests).toHaveLength(1)
+  await advanceTime(60_000)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('instrument() records the deliveries of all scopes', async () => {

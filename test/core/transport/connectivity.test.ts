@@ -2,7 +2,7 @@
 import type { BillingClientOptions } from 'billonce'
 import { createFakeApi } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 
 virtualTime()
@@ -11,7 +11,7 @@ afterEach(() => void vi.unstubAllGlobals())
 const order = { operationId: 'order-1' }
 
 function setUpOffline(via: 'global' | 'option', client: Partial<BillingClientOptions> = {}) {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   const network = { state: 'up' as 'up' | 'down' | 'hanging' | 'blocks-no-cors' }
   const checks: [unknown, RequestInit][] = []
   const fetch: typeof globalThis.fetch = async (input, init) => {
@@ -19,12 +19,12 @@ function setUpOffline(via: 'global' | 'option', client: Partial<BillingClientOpt
     if (network.state === 'hanging') await new Promise(() => {})
     if (network.state === 'down' || (network.state === 'blocks-no-cors' && init?.mode === 'no-cors'))
       throw new TypeError('Failed to fetch')
-    return await receiver.fetch(input, init)
+    return await fakeApi.fetch(input, init)
   }
   vi.stubGlobal('navigator', { onLine: false })
   vi.stubGlobal('fetch', via === 'global' ? fetch : () => expect.unreachable('The fetch option was bypassed.'))
   const { billing } = setUp({ client: { fetch: via === 'option' ? fetch : undefined, ...client } })
-  return { billing, network, checks, ledger: receiver.ledger }
+  return { billing, network, checks, ledger: fakeApi.ledger }
 }
 
 describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
@@ -43,7 +43,7 @@ describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
     network.state = state
     const outcome = await settled(billing.charge(coffee, { ...order, deadlineMs: 30_000 }))
     expect(outcome).toMatchObject({ status: 'deferred', reason: 'offline' })
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'pending', attempts: [] }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attempts: [] }])
     expect(checks.length).toBeGreaterThan(0)
     expect(checks.length).toBeLessThanOrEqual(14)
   })
@@ -53,9 +53,9 @@ describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
     network.state = 'down'
     await settled(billing.charge(coffee, { ...order, deadlineMs: 1000 }))
     billing.start()
-    await pass(60_000)
+    await advanceTime(60_000)
     network.state = 'up'
-    await pass(40_000)
+    await advanceTime(40_000)
     expect(ledger.effects).toHaveLength(1)
     await settled(billing.close())
   })
@@ -64,7 +64,7 @@ describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
 test('checks connectivity at once with the global fetch, and concurrent calls share the check', async () => {
   const { billing, checks, ledger } = setUpOffline('global')
   const calls = ['a', 'b', 'c'].map((operationId) => billing.charge(coffee, { operationId }))
-  await pass(100)
+  await advanceTime(100)
   expect(ledger.effects).toHaveLength(3)
   expect(checks).toHaveLength(1)
   await Promise.all(calls)
@@ -85,7 +85,7 @@ test('falls back to a CORS request if the server blocks no-cors requests', async
 test('defers a charge if the network went down after the last connectivity check', async () => {
   const { billing, network } = setUpOffline('global')
   await settled(billing.charge(coffee, order))
-  await pass(6000)
+  await advanceTime(6000)
   network.state = 'down'
   const outcome = await settled(billing.charge(coffee, { operationId: 'order-2' }))
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'offline' })
@@ -101,7 +101,7 @@ test('charges even if the connectivity check goes stale while credentials are lo
 test('sends no connectivity check while there is nothing to deliver', async () => {
   const { billing, checks } = setUpOffline('global')
   billing.start()
-  await pass(120_000)
+  await advanceTime(120_000)
   expect(checks).toEqual([])
   await settled(billing.close())
 })
@@ -110,7 +110,7 @@ test('a hanging connectivity check does not delay close()', async () => {
   const { billing, network } = setUpOffline('global')
   network.state = 'hanging'
   const call = billing.charge(coffee, order)
-  await pass(100)
+  await advanceTime(100)
   const closedAtMs = Date.now()
   await settled(Promise.all([billing.close(), call]))
   expect(Date.now() - closedAtMs).toBeLessThan(1000)
@@ -121,11 +121,11 @@ test('a hanging connectivity check does not delay a page that comes back online'
     const { billing, network, ledger } = setUpOffline('global')
     network.state = 'hanging'
     const call = billing.charge(coffee, order)
-    await pass(100)
+    await advanceTime(100)
     network.state = 'up'
     page.online(true)
     page.fire('online')
-    await pass(100)
+    await advanceTime(100)
     expect(ledger.effects).toHaveLength(1)
     await call
   })

@@ -9,7 +9,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createRuntime } from '../../../src/core/runtime.ts'
 import { send } from '../../../src/core/transport/exchange.ts'
 import type { Transport } from '../../../src/core/transport/transport.ts'
-import { BASE_URL, coffee, pass, settled, setUp, viewsOf, virtualTime } from '../../support/world.ts'
+import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 
 const order = { operationId: 'order-1' }
@@ -45,13 +45,13 @@ describe('in virtual time', () => {
   })
 
   async function failsOnce(thrown: unknown): Promise<void> {
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     let calls = 0
     const { billing } = setUp({
       client: {
         fetch: (async (input: string, init: RequestInit) => {
           calls += 1
-          const response = await receiver.fetch(input, init)
+          const response = await fakeApi.fetch(input, init)
           // The server has processed the request, but the response is lost.
           if (calls === 1) throw thrown
           return response
@@ -59,10 +59,10 @@ describe('in virtual time', () => {
       },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-    const [view] = await viewsOf(billing)
+    const [view] = await listAllEntries(billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear', why: 'network' })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(receiver)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(fakeApi)
   }
 
   const note = defineWrite({
@@ -97,20 +97,20 @@ describe('in virtual time', () => {
   test.each(all)(
     '%s sends exactly one request when one attempt is allowed, on %s',
     async (_method, _answer, call, options) => {
-      const { billing, receiver } = setUp({
+      const { billing, fakeApi } = setUp({
         client: { retry: { maxAttempts: 1 } },
-        receiver: { ...options, routes: { 'v1/notes': { kind: 'note', idPrefix: 'no_', method: 'PUT' } } },
+        fakeApi: { ...options, routes: { 'v1/notes': { kind: 'note', idPrefix: 'no_', method: 'PUT' } } },
       })
       await settled(call(billing))
       await vi.advanceTimersByTimeAsync(3_600_000)
-      expect(receiver.ledger.requests).toHaveLength(1)
+      expect(fakeApi.ledger.requests).toHaveLength(1)
     },
   )
 
   test('always sends the stored content type and key, and accepts JSON', async () => {
-    const { billing, receiver } = setUp({ client: { credentials: { 'X-Trace': 't-1', Accept: 'text/plain' } } })
+    const { billing, fakeApi } = setUp({ client: { credentials: { 'X-Trace': 't-1', Accept: 'text/plain' } } })
     const outcome = await settled(billing.charge(coffee, order))
-    expect(receiver.ledger.requests[0]?.headers).toMatchObject({
+    expect(fakeApi.ledger.requests[0]?.headers).toMatchObject({
       'content-type': 'application/json',
       'idempotency-key': outcome.key,
       'x-trace': 't-1',
@@ -145,38 +145,38 @@ describe('in virtual time', () => {
       why: 'timeout',
       isUnsent: true,
     })
-    await pass(1000)
+    await advanceTime(1000)
     expect(left).toEqual([false])
   })
 
   test("headers stored with the entry take precedence over the client's", async () => {
-    const { billing, receiver } = setUp({
+    const { billing, fakeApi } = setUp({
       client: { credentials: { 'API-Version': '2' }, dialect: standard({ headers: { 'api-version': '1' } }) },
     })
     await settled(billing.charge(coffee, order))
-    expect(receiver.ledger.requests[0]?.headers).toMatchObject({ 'api-version': '1' })
+    expect(fakeApi.ledger.requests[0]?.headers).toMatchObject({ 'api-version': '1' })
   })
 
   test('passes a custom fetch the same URL and body strings on every attempt', async () => {
-    const receiver = createFakeApi({ faults: [status(503, { attempt: 1 })] })
+    const fakeApi = createFakeApi({ faults: [status(503, { attempt: 1 })] })
     const handed: unknown[] = []
     const { billing } = setUp({
       client: {
         fetch: (input, init) => {
           handed.push([input, init?.method, init?.body])
-          return receiver.fetch(input, init)
+          return fakeApi.fetch(input, init)
         },
       },
     })
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-    const [request] = receiver.ledger.requests
+    const [request] = fakeApi.ledger.requests
     expect(handed[0]).toEqual(['https://billing.test/v1/charges', 'POST', request?.body])
     expect(handed[1]).toEqual(handed[0])
   })
 
   test('passes the final URL and headers to a custom fetch, and does not set its cookie mode', async () => {
-    const receiver = createFakeApi()
-    const spy = vi.fn(receiver.fetch)
+    const fakeApi = createFakeApi()
+    const spy = vi.fn(fakeApi.fetch)
     const dialect = standard({ paths: { charge: 'v1/größe' }, headers: { 'API-Version': '1' } })
     const { billing } = setUp({ client: { fetch: spy, dialect, retry: { maxAttempts: 1 } } })
     const { key } = await settled(billing.charge(coffee, order))
@@ -204,7 +204,7 @@ describe('in virtual time', () => {
       const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body }
       expect((await settled(sdk.fetch('https://square.test/v2/refunds', init))).status).toBe(200)
       expect(spy.mock.calls.map(([, sent]) => sent?.body)).toEqual([body])
-      expect(await viewsOf(sdk.billing)).toMatchObject([{ state: 'succeeded' }])
+      expect(await listAllEntries(sdk.billing)).toMatchObject([{ state: 'succeeded' }])
     },
   )
 
@@ -224,24 +224,24 @@ describe('in virtual time', () => {
   })
 
   test('keeps the path of the base URL', async () => {
-    const { another, receiver } = setUp()
-    await settled(another({ baseUrl: 'https://billing.test/api/eu' }).charge(coffee, order))
-    expect(receiver.ledger.requests[0]?.path).toBe('/api/eu/v1/charges')
+    const { anotherClient, fakeApi } = setUp()
+    await settled(anotherClient({ baseUrl: 'https://billing.test/api/eu' }).charge(coffee, order))
+    expect(fakeApi.ledger.requests[0]?.path).toBe('/api/eu/v1/charges')
   })
 })
 
 describe('over real sockets', () => {
   test('sends the same non-empty body on all three attempts', async () => {
-    const receiver = createFakeApi({ faults: [status(503, { attempt: [1, 2] })] })
-    await using server = await startServer(receiver)
+    const fakeApi = createFakeApi({ faults: [status(503, { attempt: [1, 2] })] })
+    await using server = await startServer(fakeApi)
     const { billing } = setUp({
       client: { baseUrl: server.url, fetch: (input, init) => fetch(input, init), retry: { baseDelayMs: 5 } },
     })
     const metadata = { text: 'größer 💶 ' + 'x'.repeat(100_000) }
     expect(await billing.charge({ ...coffee, metadata }, order)).toMatchObject({ status: 'succeeded', attempts: 3 })
-    const { requests } = receiver.ledger
+    const { requests } = fakeApi.ledger
     expect(requests).toHaveLength(3)
-    expectIdenticalRequests(receiver)
+    expectIdenticalRequests(fakeApi)
     const digests = requests.map((request) => createHash('sha256').update(request.body).digest('hex'))
     expect(new Set(digests).size).toBe(1)
     const lengths = requests.map((request) => Number(request.headers['content-length']))

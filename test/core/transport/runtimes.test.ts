@@ -19,14 +19,14 @@ for (const [name, whenDown] of [
   test.runIf(isInstalled(name))(
     `${name} sends Content-Length, and reports "not sent" only where its errors prove it`,
     async () => {
-      const receiver = createFakeApi()
-      const server = await startServer(receiver)
+      const fakeApi = createFakeApi()
+      const server = await startServer(fakeApi)
       try {
         expect(await runIn(name, PROGRAM, server.url)).toMatchObject({ status: 'succeeded' })
       } finally {
         await server.close()
       }
-      const [request] = receiver.ledger.requests
+      const [request] = fakeApi.ledger.requests
       expect(request?.headers['content-length']).toBe(String(Buffer.byteLength(request?.body ?? '')))
       expect(request?.headers).not.toHaveProperty('transfer-encoding')
       expect(await runIn(name, PROGRAM, server.url)).toMatchObject(whenDown)
@@ -36,10 +36,10 @@ for (const [name, whenDown] of [
   test.runIf(isInstalled(name))(`${name} charges while a test fakes setImmediate`, async ({ onTestFinished }) => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
     onTestFinished(() => removeTree(folder))
-    const receiver = createFakeApi()
-    await using server = await startServer(receiver)
+    const fakeApi = createFakeApi()
+    await using server = await startServer(fakeApi)
     const program = 'test/core/transport/programs/faked-immediate.ts'
     expect(await runIn(name, program, server.url, join(folder, 'journal.sqlite'))).toEqual(['succeeded', 'succeeded'])
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 }

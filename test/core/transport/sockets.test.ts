@@ -10,7 +10,7 @@ import { startServer } from 'billonce/testing/server'
 import type { ServerOptions } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
 import { describe, expect, test } from 'vitest'
-import { coffee, setUp, viewsOf } from '../../support/world.ts'
+import { coffee, setUp, listAllEntries } from '../../support/world.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 
 const order = { operationId: 'order-1' }
@@ -20,12 +20,12 @@ async function over(
   options: ServerOptions = {},
   retry: object = {},
 ) {
-  const receiver = createFakeApi({ faults })
-  const server = await startServer(receiver, options)
+  const fakeApi = createFakeApi({ faults })
+  const server = await startServer(fakeApi, options)
   const { billing, journal } = setUp({
     client: { baseUrl: server.url, fetch: fetchOfUser, retry: { baseDelayMs: 5, ...retry } },
   })
-  return { receiver, billing, journal, [Symbol.asyncDispose]: () => server.close() }
+  return { fakeApi, billing, journal, [Symbol.asyncDispose]: () => server.close() }
 }
 
 describe.each<[string, typeof fetch | undefined, object]>([
@@ -41,9 +41,9 @@ describe.each<[string, typeof fetch | undefined, object]>([
         const outcome = await world.billing.charge(coffee, { operationId: `order-${number}` })
         expect(outcome.status).toBe('succeeded')
       }
-      expect(world.receiver.ledger.effects).toHaveLength(20)
-      expect(world.receiver.ledger.duplicates()).toEqual([])
-      expect(world.receiver.ledger.summary().keysWithOtherBytes).toBe(0)
+      expect(world.fakeApi.ledger.effects).toHaveLength(20)
+      expect(world.fakeApi.ledger.duplicates()).toEqual([])
+      expect(world.fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
     },
   )
 
@@ -58,13 +58,13 @@ describe.each<[string, typeof fetch | undefined, object]>([
       const outcome = await world.billing.charge(coffee, { operationId })
       expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
     }
-    expect(world.receiver.ledger.effects).toHaveLength(2)
-    const views = await viewsOf(world.billing)
+    expect(world.fakeApi.ledger.effects).toHaveLength(2)
+    const views = await listAllEntries(world.billing)
     expect(views.map((view) => view.attempts[0])).toMatchObject([
       { result: 'unclear', why: 'network' },
       { result: 'unclear', why: 'network' },
     ])
-    expect(world.receiver.ledger.summary().keysWithOtherBytes).toBe(0)
+    expect(world.fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
   })
 
   test.each([
@@ -79,10 +79,10 @@ describe.each<[string, typeof fetch | undefined, object]>([
       attempts: 2,
       markedReplay: true,
     })
-    const [view] = await viewsOf(world.billing)
+    const [view] = await listAllEntries(world.billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear' })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   })
 
   test('reports a truncated response as unknown if only one attempt is allowed', async () => {
@@ -122,15 +122,15 @@ describe.each<[string, typeof fetch | undefined, object]>([
     expect(await world.billing.charge(coffee, order)).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeGreaterThanOrEqual(995)
     expect(performance.now() - began).toBeLessThan(10_000)
-    const [view] = await viewsOf(world.billing)
+    const [view] = await listAllEntries(world.billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear', why: 'timeout' })
-    expect(world.receiver.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.receiver)
+    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+    expectIdenticalRequests(world.fakeApi)
   })
 
   test('keeps the entry open while the server is down, and sends it when the server is back', async () => {
-    const receiver = createFakeApi()
-    const first = await startServer(receiver)
+    const fakeApi = createFakeApi()
+    const first = await startServer(fakeApi)
     const { port, url } = first
     await first.close()
     const { billing } = setUp({
@@ -141,8 +141,8 @@ describe.each<[string, typeof fetch | undefined, object]>([
       attempts: 2,
       hint: expect.stringMatching(/ECONNREFUSED.*baseUrl/),
     })
-    await using _again = await startServer(receiver, { port })
+    await using _again = await startServer(fakeApi, { port })
     expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })

@@ -27,7 +27,7 @@ import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
-import { coffee, setUp, viewsOf } from '../../support/world.ts'
+import { coffee, setUp, listAllEntries } from '../../support/world.ts'
 
 const [major = '', minor] = (process.versions['undici'] ?? '').split('.')
 
@@ -132,12 +132,12 @@ describe.each<[string, () => typeof fetch | undefined]>([
   })
 
   test('sends the stored bytes with their Content-Length', async () => {
-    const receiver = createFakeApi()
-    await using server = await startServer(receiver)
+    const fakeApi = createFakeApi()
+    await using server = await startServer(fakeApi)
     const { billing } = setUp({ client: { baseUrl: server.url, fetch: way } })
     const customer = 'größer 💶'
     expect(await billing.charge({ ...coffee, customer }, order)).toMatchObject({ status: 'succeeded' })
-    const [request] = receiver.ledger.requests
+    const [request] = fakeApi.ledger.requests
     expect(JSON.parse(request?.body ?? '')).toMatchObject({ customer })
     expect(request?.headers['content-length']).toBe(String(Buffer.byteLength(request?.body ?? '')))
     expect(request?.headers).not.toHaveProperty('transfer-encoding')
@@ -168,7 +168,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
       const { billing, heard, sockets } = await connecting()
       sleepOnce(25 * 3_600_000)
       expect(await billing.consumeCredits({ amount: 4 }, order)).toMatchObject({ reason: 'window-over' })
-      expect(await viewsOf(billing)).toMatchObject([{ attempts: [{ result: 'not-sent' }] }])
+      expect(await listAllEntries(billing)).toMatchObject([{ attempts: [{ result: 'not-sent' }] }])
       expect(heard).toHaveLength(0)
       expect(sockets.map((socket) => socket.bytesRead)).toEqual([0])
     })
@@ -179,7 +179,9 @@ describe.each<[string, () => typeof fetch | undefined]>([
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred' })
       expect(heard).toHaveLength(0)
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded', attempts: 2 })
-      expect(await viewsOf(billing)).toMatchObject([{ attempts: [{ result: 'not-sent' }, { result: 'succeeded' }] }])
+      expect(await listAllEntries(billing)).toMatchObject([
+        { attempts: [{ result: 'not-sent' }, { result: 'succeeded' }] },
+      ])
       expect(heard).toHaveLength(1)
     })
 
@@ -374,7 +376,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
   ])('classifies %s correctly', async (_what, answer, attempt) => {
     const { billing, heard } = await serve(answer)
     await billing.charge(coffee, order)
-    const [view] = await viewsOf(billing)
+    const [view] = await listAllEntries(billing)
     expect(view?.attempts).toMatchObject([attempt])
     expect(heard).toHaveLength(1)
   })
@@ -405,7 +407,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
       const { billing, server } = await serve(endless(isCompressed))
       const closed = new Promise((resolve) => server.once('connection', (socket) => socket.once('close', resolve)))
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'unknown', delivery: 'continues' })
-      expect(await viewsOf(billing)).toMatchObject([{ attempts: [TOO_LONG] }])
+      expect(await listAllEntries(billing)).toMatchObject([{ attempts: [TOO_LONG] }])
       await closed
     })
 
@@ -432,7 +434,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
       once(server, 'request').then(() => billing.close({ withinMs: 20 })),
     ])
     if (!socket.destroyed) await new Promise((resolve) => socket.once('close', resolve))
-    expect(await viewsOf(billing)).toMatchObject([{ state: 'sending' }])
+    expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending' }])
   })
 })
 
@@ -541,8 +543,8 @@ test.each([
 })
 
 test('charges once if an undici dispatcher sends each request twice', async () => {
-  const receiver = createFakeApi()
-  await using server = await startServer(receiver)
+  const fakeApi = createFakeApi()
+  await using server = await startServer(fakeApi)
   const { billing } = setUp({ client: { baseUrl: server.url, fetch: undefined, retry: { baseDelayMs: 5 } } })
   const deaf = new Proxy({}, { get: () => () => true, has: () => true })
   // If the second request gets the body, its response is discarded and another attempt follows.
@@ -554,8 +556,8 @@ test('charges once if an undici dispatcher sends each request twice', async () =
   })
   for (const operationId of ['order-1', 'order-2'])
     expect(await billing.charge(coffee, { operationId })).toMatchObject({ status: 'succeeded' })
-  expect(receiver.ledger.effects).toHaveLength(2)
-  await expect.poll(() => receiver.ledger.requests.filter(({ body }) => body !== '')).toHaveLength(attempts)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
+  await expect.poll(() => fakeApi.ledger.requests.filter(({ body }) => body !== '')).toHaveLength(attempts)
 })
 
 test('does not send a request that timed out before its connection opened', async () => {

@@ -5,7 +5,7 @@
 import { createBillingClient, memoryJournal } from 'billonce'
 import { expect, test } from 'vitest'
 import { isFull } from '../../support/length.ts'
-import { BASE_URL, pass, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { BASE_URL, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createDialect, ShopServer, withCard } from './server.ts'
 import type { Middleware } from './server.ts'
 
@@ -77,7 +77,7 @@ async function play(history: readonly Step[], middleware: Middleware, mistake?: 
   const shop = createShop(middleware, mistake)
   for (const step of [...history, 'a good card at A'] as const) {
     await settled<unknown>(STEPS[step](shop))
-    await pass(60_000)
+    await advanceTime(60_000)
   }
   await settled(shop.close())
 

@@ -79,7 +79,7 @@ async function statesOf(page: Page, account: Account): Promise<Record<string, st
 
 interface World {
   browser: RealBrowser
-  receiver: Receiver
+  fakeApi: Receiver
   newTab: () => Promise<Tab>
   /** One string per charge request: `<billed account> with <account of the credentials>`. */
   asked: () => string[]
@@ -87,11 +87,11 @@ interface World {
 
 async function openWorld(engine: Engine, options: ReceiverOptions = {}): Promise<World> {
   const browser = await openRealBrowser(engine)
-  const receiver = createFakeApi(options)
-  browser.handle('/v1/', (request) => receiver.fetch(request))
+  const fakeApi = createFakeApi(options)
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
   return {
     browser,
-    receiver,
+    fakeApi,
     newTab: async () => {
       const tab = await openTab(browser)
       await tab.run(load)
@@ -111,19 +111,19 @@ const ofAna = ({ body }: { readonly body: string }): boolean => body.includes('"
 
 describe.each(enginesOfRun)('%s', (engine) => {
   test("holds an account's open charges while another is signed in, and sends them when it returns", async () => {
-    const { browser, receiver, newTab, asked } = await openWorld(engine)
+    const { browser, fakeApi, newTab, asked } = await openWorld(engine)
     await using _closing = browser
     let tab = await newTab()
     await tab.run(signIn, 'ana')
     // Leave one charge that may have taken effect, and one that was never sent.
-    receiver.faults.add(status(502, { when: ({ body }) => ofAna({ body }) && receiver.ledger.requests.length < 3 }))
+    fakeApi.faults.add(status(502, { when: ({ body }) => ofAna({ body }) && fakeApi.ledger.requests.length < 3 }))
     expect(await tab.run(pay, { account: 'ana', operationId: 'order-1' })).toMatchObject({ status: 'unknown' })
     await tab.run(signIn, undefined)
     expect(await tab.run(pay, { account: 'ana', operationId: 'order-2' })).toMatchObject({
       status: 'deferred',
       reason: 'no-credentials',
     })
-    receiver.faults.clear()
+    fakeApi.faults.clear()
 
     // A new page in the same browser profile.
     await tab.reload()
@@ -147,14 +147,14 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await tab.run(signIn, 'ana')
     expect(await tab.run(resume, 'ana')).toMatchObject({ total: 2, succeeded: 2 })
     expect(new Set(asked())).toEqual(new Set(['ana with ana', 'bob with bob']))
-    expect(receiver.ledger.effects).toHaveLength(3)
+    expect(fakeApi.ledger.effects).toHaveLength(3)
   })
 
   test(
     "stops retrying an account's charge when another account signs in from a second tab",
     { tags: 'full' },
     async () => {
-      const { browser, receiver, newTab, asked } = await openWorld(engine, { faults: [status(503, { when: ofAna })] })
+      const { browser, fakeApi, newTab, asked } = await openWorld(engine, { faults: [status(503, { when: ofAna })] })
       await using _closing = browser
       const [one, two] = [await newTab(), await newTab()]
       await one.run(signIn, 'ana')
@@ -174,7 +174,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       expect(asked().slice(before)).toEqual(['bob with bob'])
       expect(await one.run(statesOf, 'ana')).toEqual({ 'order-1': 'sending' })
 
-      receiver.faults.clear()
+      fakeApi.faults.clear()
       await two.run(signIn, 'ana')
       // Simulate the user returning to the tab.
       await one.run(() => {
@@ -182,7 +182,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       })
       await expect.poll(() => one.run(statesOf, 'ana'), { timeout: 20_000 }).toEqual({ 'order-1': 'succeeded' })
       expect(new Set(asked())).toEqual(new Set(['ana with ana', 'bob with bob']))
-      expect(receiver.ledger.effects).toHaveLength(2)
+      expect(fakeApi.ledger.effects).toHaveLength(2)
     },
   )
 
@@ -195,7 +195,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     'checks the scope of slow credentials before sending, when they %s',
     { tags: 'full' },
     async (_name, answersFor, outcome, requests) => {
-      const { browser, receiver, newTab, asked } = await openWorld(engine)
+      const { browser, fakeApi, newTab, asked } = await openWorld(engine)
       await using _closing = browser
       let release = (): void => {}
       const released = new Promise<void>((resolve) => {
@@ -229,7 +229,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       release()
       expect(await one.end()).toEqual(outcome)
       expect(asked()).toEqual(requests)
-      expect(receiver.ledger.effects).toHaveLength(requests.length)
+      expect(fakeApi.ledger.effects).toHaveLength(requests.length)
     },
   )
 
@@ -238,7 +238,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     'with cookie sessions, an account header lets the server reject the wrong session',
     { tags: 'full' },
     async () => {
-      const { browser, receiver, newTab } = await openWorld(engine)
+      const { browser, fakeApi, newTab } = await openWorld(engine)
       await using _closing = browser
       const seen: string[] = []
       let account: Account = 'ana'
@@ -253,7 +253,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
         const session = /session=of-(\w+)/.exec(request.headers.get('cookie') ?? '')?.[1]
         seen.push(`${request.headers.get('x-account')} with ${session}`)
         return request.headers.get('x-account') === session
-          ? receiver.fetch(request)
+          ? fakeApi.fetch(request)
           : new Response(null, { status: 403 })
       })
       const tab = await newTab()
@@ -278,7 +278,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       account = 'ana'
       expect(await tab.run(payByCookie)).toEqual({ status: 'succeeded' })
       expect(seen).toEqual(['ana with bob', 'ana with ana'])
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 })

@@ -41,10 +41,10 @@ interface Sample {
 }
 
 /** Opens a browser that gets the bundles under `/built/`, and the fake billing API under `/v1/`. */
-async function openApplication(engine: Engine): Promise<{ browser: RealBrowser; receiver: Receiver }> {
+async function openApplication(engine: Engine): Promise<{ browser: RealBrowser; fakeApi: Receiver }> {
   const browser = await openRealBrowser(engine)
-  const receiver = createFakeApi()
-  browser.handle('/v1/', (request) => receiver.fetch(request))
+  const fakeApi = createFakeApi()
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
   browser.handle('/built/', async (request) => {
     const [, , bundler = '', target = '', ...path] = new URL(request.url).pathname.split('/')
     const { files } = await samples.build(bundler as 'vite', target as 'browser')
@@ -54,7 +54,7 @@ async function openApplication(engine: Engine): Promise<{ browser: RealBrowser; 
       headers: { 'content-type': 'text/javascript' },
     })
   })
-  return { browser, receiver }
+  return { browser, fakeApi }
 }
 
 /** Runs in the page: loads the bundle, then pays from the page and from its worker. */
@@ -94,7 +94,7 @@ async function payInWorkerOf(_page: Page, path: string): Promise<Paid> {
 describe.each(enginesOfRun)('%s', (engine) => {
   test.each(bundlersOfRun)('a page and its worker share one journal when bundled by %s', async (bundler) => {
     await samples.build(bundler, 'browser')
-    const { browser, receiver } = await openApplication(engine)
+    const { browser, fakeApi } = await openApplication(engine)
     await using _closing = browser
     const type = bundler === 'webpack' ? 'text/javascript' : 'module'
     const paid = await browser.run(payInPageAndWorker, { path: `/built/${bundler}/browser/app.js`, type })
@@ -104,18 +104,18 @@ describe.each(enginesOfRun)('%s', (engine) => {
       inWorker: { status: 'succeeded', source: 'receiver', durable: true },
       databases: ['billonce:journal'],
     })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
     // A worker built with the export condition `worker` uses the same origin's journal.
     expect(await browser.run(payInWorkerOf, `/built/${bundler}/worker/app.js`)).toMatchObject({
       status: 'succeeded',
       source: 'receiver',
       durable: true,
     })
-    expect(receiver.ledger.effects).toHaveLength(3)
+    expect(fakeApi.ledger.effects).toHaveLength(3)
   })
 
   test('does not charge again in the page after server-side rendering has charged', async () => {
-    const { browser, receiver } = await openApplication(engine)
+    const { browser, fakeApi } = await openApplication(engine)
     await using _closing = browser
     const program = spawn(
       process.execPath,
@@ -132,8 +132,8 @@ describe.each(enginesOfRun)('%s', (engine) => {
     expect(JSON.parse(text)).toMatchObject({ status: 'succeeded', source: 'receiver', durable: true })
     const paid = await browser.run(payInPageAndWorker, { path: '/built/esbuild/browser/app.js', type: 'module' })
     expect(paid.inPage).toMatchObject({ status: 'succeeded', source: 'receiver' })
-    expect(receiver.ledger.effects.filter(({ key }) => key === paid.inPage.key)).toHaveLength(1)
-    const charges = receiver.ledger.requests.filter(({ key }) => key === paid.inPage.key)
+    expect(fakeApi.ledger.effects.filter(({ key }) => key === paid.inPage.key)).toHaveLength(1)
+    const charges = fakeApi.ledger.requests.filter(({ key }) => key === paid.inPage.key)
     expect(charges).toHaveLength(2)
     expect(charges[1]?.body).toBe(charges[0]?.body)
   })
@@ -146,7 +146,7 @@ test.each(bundlerNames)('a minified page with a custom write bills and closes wh
   // Rollup has no minifier of its own.
   const code = bundler === 'rollup' ? (await transform(built, { minify: true })).code : built
 
-  const { browser, receiver } = await openApplication('chromium')
+  const { browser, fakeApi } = await openApplication('chromium')
   await using _closing = browser
   browser.handle('/app.js', async () => new Response(code, { headers: { 'content-type': 'text/javascript' } }))
 
@@ -158,5 +158,5 @@ test.each(bundlerNames)('a minified page with a custom write bills and closes wh
   }, '/app.js')
 
   expect(result).toEqual({ status: 'succeeded', alerts: [] })
-  expect(receiver.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })

@@ -44,8 +44,8 @@ async function resume(page: Page) {
   return summary
 }
 
-function expectOneEffect(receiver: Receiver, browser: RealBrowser): void {
-  expect(receiver.ledger.effects).toHaveLength(1)
+function expectOneEffect(fakeApi: Receiver, browser: RealBrowser): void {
+  expect(fakeApi.ledger.effects).toHaveLength(1)
   const charges = browser.requests.filter((request) => request.path === '/v1/charges')
   expect(new Set(charges.map((request) => request.headers['idempotency-key'])).size).toBe(1)
   expect(new Set(charges.map((request) => request.body)).size).toBe(1)
@@ -59,17 +59,17 @@ describe.each(engines)('%s', (engine) => {
     { tags: 'full' },
     async () => {
       await using browser = await openRealBrowser(engine)
-      const receiver = createFakeApi()
+      const fakeApi = createFakeApi()
       browser.handle('/v1/', async () => {
         await browser.kill()
       })
       await expect(browser.run(charge, 'order-1')).rejects.toThrow(BrowserGoneError)
-      expect(receiver.ledger.effects).toHaveLength(0)
+      expect(fakeApi.ledger.effects).toHaveLength(0)
 
-      browser.handle('/v1/', (request) => receiver.fetch(request))
+      browser.handle('/v1/', (request) => fakeApi.fetch(request))
       await browser.launch()
       expect(await browser.run(resume)).toMatchObject({ total: 1, succeeded: 1, waiting: 0 })
-      expectOneEffect(receiver, browser)
+      expectOneEffect(fakeApi, browser)
       // A repeated call gets the receipt from the journal, without a request.
       const before = browser.requests.length
       expect(await browser.run(charge, 'order-1')).toMatchObject({
@@ -84,24 +84,24 @@ describe.each(engines)('%s', (engine) => {
 
   test('returns the receipt after the browser was killed between charge and response', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     browser.handle('/v1/', async (request) => {
-      await receiver.fetch(request)
+      await fakeApi.fetch(request)
       await browser.kill()
     })
     await expect(browser.run(charge, 'order-1')).rejects.toThrow(BrowserGoneError)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
 
-    browser.handle('/v1/', (request) => receiver.fetch(request))
+    browser.handle('/v1/', (request) => fakeApi.fetch(request))
     await browser.launch()
     expect(await browser.run(charge, 'order-1')).toMatchObject({ status: 'succeeded', source: 'receiver', attempts: 2 })
-    expectOneEffect(receiver, browser)
+    expectOneEffect(fakeApi, browser)
   })
 
   test('derives the same key after the storage was cleared, and charges once', { tags }, async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createFakeApi()
-    browser.handle('/v1/', (request) => receiver.fetch(request))
+    const fakeApi = createFakeApi()
+    browser.handle('/v1/', (request) => fakeApi.fetch(request))
     const first = await browser.run(charge, 'order-1')
     await browser.run(async () => {
       for (const { name } of await indexedDB.databases()) {
@@ -115,16 +115,16 @@ describe.each(engines)('%s', (engine) => {
     })
     const again = await browser.run(charge, 'order-1')
     expect(again).toMatchObject({ status: 'succeeded', source: 'receiver', attempts: 1, key: first.key })
-    expectOneEffect(receiver, browser)
+    expectOneEffect(fakeApi, browser)
   })
 
   test('retries after a connection reset, a redirect and a truncated body', { tags: 'full' }, async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     let count = 0
     browser.handle('/v1/', async (request, exchange) => {
       count += 1
-      const reply = await receiver.fetch(request)
+      const reply = await fakeApi.fetch(request)
       if (count === 1) return exchange.reset()
       if (count === 2) return new Response(null, { status: 303, headers: { location: '/elsewhere' } })
       if (count === 3) return new Response('{"id":"ch_', { headers: { 'content-type': 'application/json' } })
@@ -137,6 +137,6 @@ describe.each(engines)('%s', (engine) => {
     expect([3, 4]).toContain(outcome.attempts)
     expect(browser.requests.filter((request) => request.path === '/v1/charges')).toHaveLength(4)
     expect(browser.requests.some((request) => request.path === '/elsewhere')).toBe(false)
-    expectOneEffect(receiver, browser)
+    expectOneEffect(fakeApi, browser)
   })
 })

@@ -66,98 +66,98 @@ async function start(page: Page) {
 async function openShop(
   engine: Engine,
   options: ReceiverOptions | Receiver = {},
-): Promise<{ browser: RealBrowser; receiver: Receiver }> {
+): Promise<{ browser: RealBrowser; fakeApi: Receiver }> {
   const browser = await openRealBrowser(engine)
-  const receiver = 'ledger' in options ? options : createFakeApi(options)
-  browser.handle('/v1/', (request) => receiver.fetch(request))
-  return { browser, receiver }
+  const fakeApi = 'ledger' in options ? options : createFakeApi(options)
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
+  return { browser, fakeApi }
 }
 
-function expectOneEffect(receiver: Receiver, requests: number): void {
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expect(receiver.ledger.requests).toHaveLength(requests)
-  expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+function expectOneEffect(fakeApi: Receiver, requests: number): void {
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expect(fakeApi.ledger.requests).toHaveLength(requests)
+  expect(new Set(fakeApi.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
 }
 
 describe.each(enginesOfRun)('%s', (engine) => {
   test('returns the receipt to a repeated call after a reload mid-charge', async () => {
-    const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
+    const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const tab = await openTab(browser)
     await tab.begin(charge, { operationId: 'order-1' })
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
     await tab.reload()
     expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({
       status: 'succeeded',
       source: 'receiver',
       attempts: 2,
     })
-    expectOneEffect(receiver, 2)
+    expectOneEffect(fakeApi, 2)
   })
 
   test('start() finishes a charge that a reload interrupted', { tags: 'full' }, async () => {
-    const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
+    const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const tab = await openTab(browser)
     await tab.begin(charge, { operationId: 'order-1' })
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
     await tab.reload()
     expect(await tab.run(start)).toEqual(['succeeded'])
     expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', source: 'journal' })
-    expectOneEffect(receiver, 2)
+    expectOneEffect(fakeApi, 2)
   })
 
   test.each([true, false])(
     "passes one tab's result to a caller waiting in another tab (Web Locks: %s)",
     { tags: 'full' },
     async (withLocks) => {
-      const { browser, receiver } = await openShop(engine, { faults: [delay(1500, { attempt: 1 })] })
+      const { browser, fakeApi } = await openShop(engine, { faults: [delay(1500, { attempt: 1 })] })
       await using _closing = browser
       const [one, two] = [await openTab(browser), await openTab(browser)]
       const order = { operationId: 'order-1', withLocks }
       await one.begin(charge, order)
-      await expect.poll(() => receiver.ledger.requests.length, { timeout: 20_000 }).toBe(1)
+      await expect.poll(() => fakeApi.ledger.requests.length, { timeout: 20_000 }).toBe(1)
       const told = await two.run(charge, order)
       const first = await one.end<Awaited<ReturnType<typeof charge>>>()
       expect(first).toMatchObject({ status: 'succeeded', source: 'receiver', attempts: 1 })
       expect(told).toMatchObject({ status: 'succeeded', source: 'journal', attempts: 1, receipt: first.receipt })
-      expectOneEffect(receiver, 1)
+      expectOneEffect(fakeApi, 1)
     },
   )
 
   test('a waiting tab takes over when the sending tab is closed mid-charge', async () => {
-    const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
+    const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const [one, two] = [await openTab(browser), await openTab(browser)]
     await one.begin(charge, { operationId: 'order-1' })
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
     await two.begin(charge, { operationId: 'order-1' })
     // The second tab sends nothing while the first one is open.
     await new Promise((resolve) => setTimeout(resolve, 1000))
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     await one.close()
     expect(await two.end()).toMatchObject({ status: 'succeeded', source: 'receiver', attempts: 2 })
-    expectOneEffect(receiver, 2)
+    expectOneEffect(fakeApi, 2)
   })
 
   test('without Web Locks, a waiting tab gets unknown when the sending tab is closed', { tags: 'full' }, async () => {
-    const { browser, receiver } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
+    const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const [one, two] = [await openTab(browser), await openTab(browser)]
     await one.begin(charge, { operationId: 'order-1', withLocks: false })
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
     await two.begin(charge, { operationId: 'order-1', withLocks: false, deadlineMs: 3000 })
     await one.close()
     // The lease outlasts this call. test/core/delivery tests its expiry in virtual time.
     expect(await two.end()).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'in-flight' })
-    expectOneEffect(receiver, 1)
+    expectOneEffect(fakeApi, 1)
   })
 
   test("a second device gets the first device's receipt for the same order", { tags: 'full' }, async () => {
-    const { browser: phone, receiver } = await openShop(engine)
+    const { browser: phone, fakeApi } = await openShop(engine)
     await using _phone = phone
     const first = await phone.run(charge, { operationId: 'order-1' })
-    const { browser: laptop } = await openShop(engine, receiver)
+    const { browser: laptop } = await openShop(engine, fakeApi)
     await using _laptop = laptop
     expect(await laptop.run(charge, { operationId: 'order-1' })).toMatchObject({
       status: 'succeeded',
@@ -166,29 +166,29 @@ describe.each(enginesOfRun)('%s', (engine) => {
       key: first.key,
       receipt: first.receipt,
     })
-    expectOneEffect(receiver, 2)
+    expectOneEffect(fakeApi, 2)
   })
 
   test('a second device gets the receipt after the first one died mid-charge', async () => {
-    const { browser: phone, receiver } = await openShop(engine)
+    const { browser: phone, fakeApi } = await openShop(engine)
     await using _phone = phone
     phone.handle('/v1/', async (request) => {
-      await receiver.fetch(request)
+      await fakeApi.fetch(request)
       await phone.kill()
     })
     await expect(phone.run(charge, { operationId: 'order-1' })).rejects.toThrow(BrowserGoneError)
-    const { browser: laptop } = await openShop(engine, receiver)
+    const { browser: laptop } = await openShop(engine, fakeApi)
     await using _laptop = laptop
     expect(await laptop.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', attempts: 1 })
-    expectOneEffect(receiver, 2)
+    expectOneEffect(fakeApi, 2)
   })
 
   test('charges once when two devices pay at the same time, and both get the receipt', async () => {
     // The first request is still running when the second arrives, and its response is lost.
-    const receiver = createFakeApi({ latencyMs: 700, faults: [loseResponse({ attempt: 1 })] })
-    const { browser: phone } = await openShop(engine, receiver)
+    const fakeApi = createFakeApi({ latencyMs: 700, faults: [loseResponse({ attempt: 1 })] })
+    const { browser: phone } = await openShop(engine, fakeApi)
     await using _phone = phone
-    const { browser: laptop } = await openShop(engine, receiver)
+    const { browser: laptop } = await openShop(engine, fakeApi)
     await using _laptop = laptop
     const [one, two] = await Promise.all([
       phone.run(charge, { operationId: 'order-1' }),
@@ -196,8 +196,8 @@ describe.each(enginesOfRun)('%s', (engine) => {
     ])
     expect([one.status, two.status]).toEqual(['succeeded', 'succeeded'])
     expect(two).toMatchObject({ key: one.key, receipt: one.receipt })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(receiver.ledger.requests.length).toBeGreaterThanOrEqual(3)
-    expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.requests.length).toBeGreaterThanOrEqual(3)
+    expect(new Set(fakeApi.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
   })
 })

@@ -87,11 +87,11 @@ describe.each(engines)('%s', (engine) => {
   test('each outcome is handled by one tab, whichever tab or worker has settled it', async () => {
     const code = await bundleWorker()
     await using browser = await openRealBrowser(engine)
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const handled: string[] = []
     browser.handle('/worker.js', () => new Response(code, { headers: { 'content-type': 'text/javascript' } }))
     browser.handle('/session', () => Response.json({ scope: 'org_42/test', token: 't' }))
-    browser.handle('/v1/', (request) => receiver.fetch(request))
+    browser.handle('/v1/', (request) => fakeApi.fetch(request))
     browser.handle('/handled', async (request) => new Response(String(handled.push(await request.text()))))
     const [first, second] = [await openTab(browser), await openTab(browser)]
 
@@ -113,6 +113,6 @@ describe.each(engines)('%s', (engine) => {
     await first.close()
     await expect.poll(() => second.run(work, {}), patiently).toBe(0)
     expect(handled.slice(12)).toEqual(['last succeeded', 'last succeeded'])
-    expect(receiver.ledger.effects).toHaveLength(13)
+    expect(fakeApi.ledger.effects).toHaveLength(13)
   })
 })

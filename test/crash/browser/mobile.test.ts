@@ -17,7 +17,7 @@ let files: ReturnType<typeof buildApp> | undefined
 
 interface Round {
   readonly browser: RealBrowser
-  readonly receiver: Receiver
+  readonly fakeApi: Receiver
   /** The simulated network. `gone` also blocks the app's own files. */
   network: 'there' | 'gone' | 'loses replies'
 }
@@ -26,13 +26,13 @@ async function openRound(engine: Engine): Promise<Round> {
   files ??= buildApp()
   const app = await files
   const browser = await openRealBrowser(engine)
-  const receiver = createFakeApi({ accounts: accountsByToken })
-  const round: Round = { browser, receiver, network: 'there' }
+  const fakeApi = createFakeApi({ accounts: accountsByToken })
+  const round: Round = { browser, fakeApi, network: 'there' }
   browser.handle('/rounds/', async (request, exchange) => {
     if (round.network === 'gone') return exchange.reset()
     const path = new URL(request.url).pathname.slice('/rounds/'.length)
     if (path.startsWith('billing/')) {
-      const reply = await receiver.fetch(request)
+      const reply = await fakeApi.fetch(request)
       return round.network === 'loses replies' ? exchange.reset() : reply
     }
     const file = app.get(path)
@@ -112,13 +112,13 @@ const settled = { timeout: 60_000, interval: 200 }
 describe.each(enginesOfRun)('%s', (engine) => {
   test('bills five offline visits once each after the browser was killed', async () => {
     const round = await openRound(engine)
-    const { browser, receiver } = round
+    const { browser, fakeApi } = round
     await using _ = browser
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await browser.run(press, 'Maren')
     await browser.run(press, 'Record ').then(() => browser.run(press, 'Next visit'))
     await expect.poll(() => readLabels(browser), settled).toEqual(['Recorded'])
-    receiver.reset()
+    fakeApi.reset()
 
     round.network = 'gone'
     // Not by opening the app again: its `pagehide` would start the service worker, which is still online.
@@ -128,10 +128,10 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const { bar, words } = await browser.run(shown)
     expect(bar).toMatch(/^5 waiting, the oldest since \d\d:\d\d · offline$/)
     expect(words).toEqual([...times(5, 'Saved on this phone'), 'Recorded'])
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
 
     await browser.kill()
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     await browser.launch()
     // The service worker has cached the app, so it still opens.
     await browser.run(openApp, { isOnline: false, isControlled: true })
@@ -141,7 +141,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await expect.poll(() => readLabels(browser), settled).toEqual(times(6, 'Recorded'))
     await expect.poll(async () => (await browser.run(shown)).bar, settled).toBe('Nothing waiting · online')
-    const { effects } = receiver.ledger
+    const { effects } = fakeApi.ledger
     expect(effects).toHaveLength(5)
     expect(new Set(effects.map(({ key }) => key)).size).toBe(5)
     expect(effects.map(({ params }) => String(params['customer'])).toSorted()).toEqual([
@@ -155,13 +155,13 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
   test('bills a visit once when its response was lost and the browser was killed', async () => {
     const round = await openRound(engine)
-    const { browser, receiver } = round
+    const { browser, fakeApi } = round
     await using _ = browser
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await browser.run(press, 'Maren')
     round.network = 'loses replies'
     await record(browser, ['Harbour Mill'])
-    await expect.poll(() => receiver.ledger.effects.length, settled).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, settled).toBe(1)
     await expect.poll(() => readLabels(browser), settled).toEqual(['Saved on this phone'])
 
     await browser.kill()
@@ -169,7 +169,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.launch()
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await expect.poll(() => readLabels(browser), settled).toEqual(['Recorded'])
-    const { requests, effects } = receiver.ledger
+    const { requests, effects } = fakeApi.ledger
     expect(effects).toHaveLength(1)
     expect(requests.length).toBeGreaterThan(1)
     expect(new Set(requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)

@@ -23,11 +23,11 @@ interface Shop {
 }
 
 const eventually = { timeout: 30_000, interval: 100 }
-const server = async (engine: Engine): Promise<{ browser: RealBrowser; receiver: Receiver }> => {
+const server = async (engine: Engine): Promise<{ browser: RealBrowser; fakeApi: Receiver }> => {
   const browser = await openRealBrowser(engine, engine === 'chromium' ? devToolsArgs : [])
-  const receiver = createFakeApi()
-  browser.handle('/v1/', (request) => receiver.fetch(request))
-  return { browser, receiver }
+  const fakeApi = createFakeApi()
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
+  return { browser, fakeApi }
 }
 
 /** Runs in the page: starts a client and, if an operation ID is given, completes one charge. */
@@ -137,14 +137,14 @@ const leaveFor = (page: Page, target: string): void => page.leaveFor(target === 
 const revivalsOf = (page: Page): number => page.revivals
 const locksOf = async (_page: Page): Promise<number> => (await navigator.locks.query()).held?.length ?? 0
 
-function expectOneEffect(receiver: Receiver): void {
-  expect(receiver.ledger.effects).toHaveLength(1)
-  expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+function expectOneEffect(fakeApi: Receiver): void {
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expect(new Set(fakeApi.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
 }
 
 describe.each(enginesOfRun)('%s', (engine) => {
   test('a page enters the back/forward cache and resumes delivery when restored', { tags: 'full' }, async () => {
-    const { browser, receiver } = await server(engine)
+    const { browser, fakeApi } = await server(engine)
     await using _ = browser
     expect(await browser.run(open, 'order-1')).toBe('succeeded')
     await browser.run(signOut)
@@ -159,17 +159,17 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.run(leaveFor, browser.pageAt(browser.otherOrigin))
     await browser.run(leaveFor, 'back')
     expect(await browser.run(revivalsOf)).toBe(1)
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 15_000 }).toBe(2)
+    await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 15_000 }).toBe(2)
   })
 
   test.each(casesOfRun(['by a fresh navigation', 'by history.back()']))(
     'charges once and returns the receipt when the user leaves mid-charge and returns %s',
     async (way) => {
-      const { browser, receiver } = await server(engine)
+      const { browser, fakeApi } = await server(engine)
       await using _ = browser
       const answered: boolean[] = []
       browser.handle('/v1/', async (request) => {
-        const reply = await receiver.fetch(request)
+        const reply = await fakeApi.fetch(request)
         if (answered.length === 0) {
           answered.push(true)
           await sleep(1500)
@@ -178,7 +178,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       })
       await browser.run(open, null)
       await browser.run(begin, 'order-1')
-      await expect.poll(() => receiver.ledger.effects.length, eventually).toBe(1)
+      await expect.poll(() => fakeApi.ledger.effects.length, eventually).toBe(1)
       await browser.run(leaveFor, browser.pageAt(browser.otherOrigin))
       expect(await browser.run(() => location.hostname)).toBe('localhost')
       await browser.run(leaveFor, way === 'by history.back()' ? 'back' : browser.pageAt(browser.origin))
@@ -186,7 +186,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       expect(outcome.status).toBe('succeeded')
       // A running attempt holds a lock, and Firefox does not cache a page that holds one.
       expect(outcome.isRevived).toBe(way === 'by history.back()' && engine !== 'firefox')
-      expectOneEffect(receiver)
+      expectOneEffect(fakeApi)
     },
   )
 
@@ -194,7 +194,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     'a small request survives navigation through keepalive, and a large one does not',
     { tags: 'full' },
     async () => {
-      const { browser, receiver } = await server(engine)
+      const { browser, fakeApi } = await server(engine)
       await using _ = browser
       const awaited = new Map<string, boolean>()
       browser.handle('/v1/', async (request, exchange) => {
@@ -203,7 +203,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
         // This server starts processing late, and only if the client is still connected.
         const isAwaited = exchange.isAwaited()
         awaited.set(metadata.note.length > 1000 ? 'large' : 'small', isAwaited)
-        return isAwaited ? await receiver.fetch(request) : undefined
+        return isAwaited ? await fakeApi.fetch(request) : undefined
       })
       for (const [size, bytes] of [
         ['large', 40_000],
@@ -217,12 +217,12 @@ describe.each(enginesOfRun)('%s', (engine) => {
         await browser.run(leaveFor, browser.pageAt(browser.origin))
       }
       expect(Object.fromEntries(awaited)).toEqual({ large: false, small: true })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 
   test('loses one attempt when another script has used up the keepalive quota', { tags: 'full' }, async () => {
-    const { browser, receiver } = await server(engine)
+    const { browser, fakeApi } = await server(engine)
     await using _ = browser
     browser.handle('/beacon', () => undefined)
     await browser.run(() => {
@@ -236,33 +236,33 @@ describe.each(enginesOfRun)('%s', (engine) => {
       return { status: usage?.status, attempts: usage?.attempts }
     })
     expect(outcome).toEqual({ status: 'succeeded', attempts: 2 })
-    expectOneEffect(receiver)
+    expectOneEffect(fakeApi)
   })
 
   test('a hidden tab with throttled timers keeps its lease during a slow request', { tags: 'full' }, async () => {
-    const { browser, receiver } = await server(engine)
+    const { browser, fakeApi } = await server(engine)
     await using _ = browser
     browser.handle('/v1/', async (request) => {
       await sleep(4000)
-      return await receiver.fetch(request)
+      return await fakeApi.fetch(request)
     })
     expect(await browser.run(chargeInHiddenFrame)).toEqual({
       hidden: 'succeeded',
       other: { total: 1, succeeded: 0, waiting: 1 },
     })
-    expect(receiver.ledger.requests).toHaveLength(1)
-    expectOneEffect(receiver)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    expectOneEffect(fakeApi)
   })
 })
 
 // Only Chromium can freeze a page on demand, through DevTools.
 describe('chromium', () => {
   test('another tab takes over from a tab frozen mid-charge, which later gets the result', async () => {
-    const { browser, receiver } = await server('chromium')
+    const { browser, fakeApi } = await server('chromium')
     await using _ = browser
     let failFirst: (() => void) | undefined
     browser.handle('/v1/', async (request) => {
-      const reply = await receiver.fetch(request)
+      const reply = await fakeApi.fetch(request)
       if (failFirst) return reply
       // The first receipt never arrives, so the frozen tab can only get the result from the journal.
       await new Promise<void>((resolve) => (failFirst = resolve))
@@ -270,7 +270,7 @@ describe('chromium', () => {
     })
     await browser.run(open, null)
     await browser.run(begin, 'order-1')
-    await expect.poll(() => receiver.ledger.effects.length, eventually).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, eventually).toBe(1)
     using tools = await connectDevTools(browser.profile)
     const { sessionId } = await tools.attach(browser.origin)
     await tools.send('Page.enable', {}, sessionId)
@@ -297,7 +297,7 @@ describe('chromium', () => {
       sessionId,
     )
     expect(result.value).toBe('succeeded')
-    expect(receiver.ledger.requests).toHaveLength(2)
-    expectOneEffect(receiver)
+    expect(fakeApi.ledger.requests).toHaveLength(2)
+    expectOneEffect(fakeApi)
   })
 })

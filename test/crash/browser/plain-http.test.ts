@@ -28,8 +28,8 @@ async function charge(page: Page, { operationId, deadlineMs }: { operationId: st
 describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
   test('charges once from two tabs in an insecure context', { tags: 'full' }, async () => {
     await using browser = await openRealBrowser(engine, [], address)
-    const receiver = createFakeApi({ faults: [delay(1000, { attempt: 1 })] })
-    browser.handle('/v1/', (request) => receiver.fetch(request))
+    const fakeApi = createFakeApi({ faults: [delay(1000, { attempt: 1 })] })
+    browser.handle('/v1/', (request) => fakeApi.fetch(request))
     expect(
       await browser.run(() => ({
         isSecureContext,
@@ -45,26 +45,26 @@ describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
     ]
     expect(told.map(({ status }) => status)).toEqual(['succeeded', 'succeeded'])
     expect(told.map(({ source }) => source).toSorted()).toEqual(['journal', 'receiver'])
-    expect(receiver.ledger.requests).toHaveLength(1)
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('in an insecure context, retries after a kill only once the lease has expired', async () => {
     await using browser = await openRealBrowser(engine, [], address)
-    const receiver = createFakeApi({ faults: [stall({ attempt: 1 })] })
-    browser.handle('/v1/', (request) => receiver.fetch(request))
+    const fakeApi = createFakeApi({ faults: [stall({ attempt: 1 })] })
+    browser.handle('/v1/', (request) => fakeApi.fetch(request))
     void browser.run(charge, { operationId: 'order-1' }).catch(() => {})
-    await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
     await browser.relaunch()
     // Without Web Locks, the new page cannot detect that the old one is gone, so it must wait for the lease to expire.
     expect(await browser.run(charge, { operationId: 'order-1', deadlineMs: 2000 })).toMatchObject({ status: 'unknown' })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     await browser.run(() => {
       const real = Date.now
       Date.now = () => real() + 180_000
     })
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', attempts: 2 })
-    expect(receiver.ledger.effects).toHaveLength(1)
-    expect(new Set(receiver.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(new Set(fakeApi.ledger.requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
   })
 })

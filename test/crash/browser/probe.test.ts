@@ -34,9 +34,9 @@ const key = { 'Idempotency-Key': 'no', 'Content-Type': 'yes', Authorization: 'ye
 describe.each(enginesOfRun)('%s', (engine) => {
   test('the probe reports the CORS settings and has no effect', { tags: 'full', timeout: 180_000 }, async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createFakeApi()
+    const fakeApi = createFakeApi()
     const asked = async (cors: CorsOptions | boolean) => {
-      await using server = await startServer(receiver, { cors })
+      await using server = await startServer(fakeApi, { cors })
       return await browser.run(probe, server.url)
     }
     expect(await asked(true)).toMatchObject({
@@ -60,7 +60,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       advice: [expect.stringContaining('connect-src')],
     })
     expect(await browser.run(probe, browser.origin)).toMatchObject({ ok: true, crossOrigin: false })
-    expect(receiver.ledger.effects).toEqual([])
+    expect(fakeApi.ledger.effects).toEqual([])
   })
 
   test('the probe reports a rejected or redirected preflight', { tags: 'full' }, async () => {
@@ -88,14 +88,14 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
   test('returns unknown with a CORS hint when the preflight rejects the key header', async () => {
     await using browser = await openRealBrowser(engine)
-    const receiver = createFakeApi()
-    await using server = await startServer(receiver, { cors: { allowHeaders: ['content-type', 'authorization'] } })
+    const fakeApi = createFakeApi()
+    await using server = await startServer(fakeApi, { cors: { allowHeaders: ['content-type', 'authorization'] } })
     const outcome = await browser.run(chargeOnce, server.url)
     expect(outcome.status).toBe('unknown')
     expect(outcome.hint).toContain('idempotency-key')
     expect(outcome.hint).toContain('probeServer')
     // The browser blocked the request, and the client did not retry without the key header.
-    expect(receiver.ledger.requests).toEqual([])
-    expect(receiver.ledger.effects).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
+    expect(fakeApi.ledger.effects).toEqual([])
   })
 })

@@ -18,22 +18,22 @@ let workerCode: Promise<string> | undefined
 /** Opens a browser against a server that serves the service worker and the current session. */
 async function openShop(
   engine: Engine,
-): Promise<{ browser: RealBrowser; receiver: Receiver; signIn: (scope?: string) => void }> {
+): Promise<{ browser: RealBrowser; fakeApi: Receiver; signIn: (scope?: string) => void }> {
   workerCode ??= bundleForBrowser({ worker: 'test/crash/browser/programs/service-worker.ts' }, { format: 'iife' }).then(
     ({ files }) => files.get('worker.js') ?? '',
   )
   const code = await workerCode
   const browser = await openRealBrowser(engine, engine === 'chromium' ? devToolsArgs : [])
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   let scope: string | undefined = SCOPE
   browser.handle('/worker.js', () => new Response(code, { headers: { 'content-type': 'text/javascript' } }))
   browser.handle('/session', () =>
     scope === undefined ? new Response(null, { status: 401 }) : Response.json({ scope, token: 't' }),
   )
-  browser.handle('/v1/', (request) => receiver.fetch(request))
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
   return {
     browser,
-    receiver,
+    fakeApi,
     signIn: (as) => {
       scope = as
     },
@@ -73,9 +73,9 @@ async function statesOf(page: Page) {
   return states
 }
 
-function expectOneEffect(receiver: Receiver): void {
-  expect(receiver.ledger.effects).toHaveLength(1)
-  const { requests } = receiver.ledger
+function expectOneEffect(fakeApi: Receiver): void {
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  const { requests } = fakeApi.ledger
   expect(new Set(requests.map(({ key, body }) => `${key} ${body}`)).size).toBe(1)
 }
 
@@ -106,18 +106,18 @@ const settledUsage = { timeout: 30_000, interval: 100 }
 
 describe.each(enginesOfRun)('%s', (engine) => {
   test('the service worker delivers queued usage when the page asks', { tags: 'full' }, async () => {
-    const { browser, receiver } = await openShop(engine)
+    const { browser, fakeApi } = await openShop(engine)
     await using _ = browser
     expect(await browser.run(recordOffline, 'trip-1')).toEqual({ status: 'queued', hasActive: true })
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     expect(await browser.run(askWorker)).toBe(true)
-    await expect.poll(() => receiver.ledger.effects.length, settledUsage).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, settledUsage).toBe(1)
     await expect.poll(() => browser.run(statesOf), settledUsage).toEqual(['succeeded'])
-    expectOneEffect(receiver)
+    expectOneEffect(fakeApi)
   })
 
   test("the service worker sends nothing until the entry's owner is signed in", { tags: 'full' }, async () => {
-    const { browser, receiver, signIn } = await openShop(engine)
+    const { browser, fakeApi, signIn } = await openShop(engine)
     await using _ = browser
     await browser.run(recordOffline, 'trip-1')
     for (const scope of [undefined, 'org_77/test']) {
@@ -128,46 +128,46 @@ describe.each(enginesOfRun)('%s', (engine) => {
       expect(browser.requests.at(-1)?.path).toBe('/session')
     }
     await expect.poll(() => browser.run(statesOf), settledUsage).toEqual(['pending'])
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
 
     signIn(SCOPE)
     await browser.run(askWorker)
-    await expect.poll(() => receiver.ledger.effects.length, settledUsage).toBe(1)
+    await expect.poll(() => fakeApi.ledger.effects.length, settledUsage).toBe(1)
   })
 
   test('sends each entry once when page and service worker resume together', async () => {
-    const { browser, receiver } = await openShop(engine)
+    const { browser, fakeApi } = await openShop(engine)
     await using _ = browser
     for (let trip = 1; trip <= 10; trip += 1) await browser.run(recordOffline, `trip-${trip}`)
     expect(await browser.run(resumeWithWorker)).toEqual({ succeeded: 10, failed: 0, waiting: 0 })
-    expect(receiver.ledger.effects).toHaveLength(10)
-    const { requests } = receiver.ledger
+    expect(fakeApi.ledger.effects).toHaveLength(10)
+    const { requests } = fakeApi.ledger
     // The lease is taken in the same write that starts the attempt, so each entry has one sender.
     expect(requests).toHaveLength(10)
   })
 
   test("bills once after the browser was killed during the service worker's request", { tags: 'full' }, async () => {
-    const { browser, receiver } = await openShop(engine)
+    const { browser, fakeApi } = await openShop(engine)
     await using _ = browser
     await browser.run(recordOffline, 'trip-1')
     const killed = new Promise<void>((resolve) => {
       browser.handle('/v1/', async (request) => {
-        await receiver.fetch(request)
+        await fakeApi.fetch(request)
         await browser.kill()
         resolve()
       })
     })
     await browser.run(askWorker).catch(() => {})
     await killed
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
 
-    browser.handle('/v1/', (request) => receiver.fetch(request))
+    browser.handle('/v1/', (request) => fakeApi.fetch(request))
     await browser.launch()
     expect(await browser.run(statesOf)).toEqual(['sending'])
     await browser.run(askWorker)
     await expect.poll(() => browser.run(statesOf), settledUsage).toEqual(['succeeded'])
-    expect(receiver.ledger.requests).toHaveLength(2)
-    expectOneEffect(receiver)
+    expect(fakeApi.ledger.requests).toHaveLength(2)
+    expectOneEffect(fakeApi)
   })
 
   test('requestSync returns whether the browser supports Background Sync', { tags: 'full' }, async () => {
@@ -180,19 +180,19 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
 describe('Background Sync', () => {
   test('the service worker delivers when the browser fires a registered sync', { tags: 'full' }, async () => {
-    const { browser, receiver } = await openShop('chromium')
+    const { browser, fakeApi } = await openShop('chromium')
     await using _ = browser
     await browser.run(recordOffline, 'trip-1')
     expect(await browser.run(askForSync, 'billonce')).toBe(true)
-    await expect.poll(() => receiver.ledger.effects.length, settledUsage).toBe(1)
-    expectOneEffect(receiver)
+    await expect.poll(() => fakeApi.ledger.effects.length, settledUsage).toBe(1)
+    expectOneEffect(fakeApi)
   })
 
   test.each(['ServiceWorker.dispatchSyncEvent', 'ServiceWorker.dispatchPeriodicSyncEvent'])(
     '%s delivers offline usage once after the tab was closed',
     { tags: 'full' },
     async (dispatch) => {
-      const { browser, receiver } = await openShop('chromium')
+      const { browser, fakeApi } = await openShop('chromium')
       await using _ = browser
       await browser.run(recordOffline, 'trip-1')
       using tools = await connectDevTools(browser.profile)
@@ -215,10 +215,10 @@ describe('Background Sync', () => {
         )
       await fire('another-tag')
       await fire('billonce')
-      await expect.poll(() => receiver.ledger.effects.length, settledUsage).toBe(1)
+      await expect.poll(() => fakeApi.ledger.effects.length, settledUsage).toBe(1)
       // Only the billonce tag started a delivery.
       expect(browser.requests.filter(({ path }) => path === '/session')).toHaveLength(1)
-      expectOneEffect(receiver)
+      expectOneEffect(fakeApi)
     },
   )
 })

@@ -53,9 +53,9 @@ async function charge(page: Page, { operationId, openTimeoutMs, forgetful = fals
 }
 
 function withReceiver(browser: RealBrowser): Receiver {
-  const receiver = createFakeApi()
-  browser.handle('/v1/', (request) => receiver.fetch(request))
-  return receiver
+  const fakeApi = createFakeApi()
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
+  return fakeApi
 }
 
 function expectOneKey({ ledger }: Receiver): void {
@@ -119,7 +119,7 @@ describe('chromium with a storage quota', () => {
   test('sends nothing while the quota is full, and charges once space is available', async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
-    const receiver = withReceiver(browser)
+    const fakeApi = withReceiver(browser)
     await limitTo(LIMIT_BYTES)
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded' })
     await browser.run(fill)
@@ -127,22 +127,22 @@ describe('chromium with a storage quota', () => {
     expect(await browser.run(charge, { operationId: 'order-2' })).toEqual(refused('full'))
     // Stored entries can still be read.
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ source: 'journal' })
-    expect(receiver.ledger.requests).toHaveLength(1)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
     await limitTo(undefined)
     expect(await browser.run(charge, { operationId: 'order-2' })).toMatchObject({ status: 'succeeded', attempts: 1 })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 
   test('sends nothing if the quota is full before the first call', { tags: 'full' }, async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
-    const receiver = withReceiver(browser)
+    const fakeApi = withReceiver(browser)
     await limitTo(1)
     expect(await browser.run(charge, { operationId: 'order-1' })).toEqual(refused('full'))
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     await limitTo(undefined)
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded' })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test(
@@ -151,35 +151,35 @@ describe('chromium with a storage quota', () => {
     async () => {
       await using limited = await openLimited()
       const { browser, limitTo } = limited
-      const receiver = createFakeApi()
+      const fakeApi = createFakeApi()
       let release = (): void => {}
       const released = new Promise<void>((resolve) => {
         release = resolve
       })
       browser.handle('/v1/', async (request) => {
-        const reply = await receiver.fetch(request)
+        const reply = await fakeApi.fetch(request)
         await released
         return reply
       })
       await limitTo(LIMIT_BYTES)
       const tab = await openTab(browser)
       await tab.begin(charge, { operationId: 'order-1' })
-      await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+      await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
       await browser.run(fill)
       release()
       const told = await tab.end()
       expect(told).toMatchObject({ status: 'succeeded', source: 'receiver', faults: ['record: full'] })
       await limitTo(undefined)
       expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', attempts: 2 })
-      expect(receiver.ledger.effects).toHaveLength(1)
-      expectOneKey(receiver)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
+      expectOneKey(fakeApi)
     },
   )
 
   test('recreates the database and reuses the key after the browser evicts the data', { tags: 'full' }, async () => {
     await using limited = await openLimited()
     const { browser, evict } = limited
-    const receiver = withReceiver(browser)
+    const fakeApi = withReceiver(browser)
     const first = await browser.run(charge, { operationId: 'order-1' })
     await evict()
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({
@@ -189,7 +189,7 @@ describe('chromium with a storage quota', () => {
       key: first.key,
     })
     expect(await browser.run(charge, { operationId: 'order-2' })).toMatchObject({ status: 'succeeded', durable: true })
-    expect(receiver.ledger.effects).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
   })
 })
 
@@ -245,19 +245,19 @@ describe.each(enginesOfRun)('%s', (engine) => {
     { tags: 'full' },
     async () => {
       await using browser = await openRealBrowser(engine)
-      const receiver = createFakeApi()
+      const fakeApi = createFakeApi()
       let release = (): void => {}
       const released = new Promise<void>((resolve) => {
         release = resolve
       })
       browser.handle('/v1/', async (request) => {
-        const reply = await receiver.fetch(request)
+        const reply = await fakeApi.fetch(request)
         await released
         return reply
       })
       const tab = await openTab(browser)
       await tab.begin(charge, { operationId: 'order-1' })
-      await expect.poll(() => receiver.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+      await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
       // This would hang if the journal did not close its connection on `versionchange`.
       expect(await browser.run(clear)).toBe('cleared')
       release()
@@ -266,8 +266,8 @@ describe.each(enginesOfRun)('%s', (engine) => {
         status: 'succeeded',
         source: 'receiver',
       })
-      expect(receiver.ledger.effects).toHaveLength(1)
-      expectOneKey(receiver)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
+      expectOneKey(fakeApi)
     },
   )
 
@@ -276,7 +276,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     { tags: 'full' },
     async () => {
       await using browser = await openRealBrowser(engine)
-      const receiver = withReceiver(browser)
+      const fakeApi = withReceiver(browser)
       const holder = await openTab(browser)
       await holder.run(async () => {
         const opening = indexedDB.open('billonce:journal', 1)
@@ -292,19 +292,19 @@ describe.each(enginesOfRun)('%s', (engine) => {
       const beganAtMs = performance.now()
       expect(await browser.run(charge, { operationId: 'order-1', openTimeoutMs: 500 })).toEqual(refused('timeout'))
       expect(performance.now() - beganAtMs).toBeLessThan(10_000)
-      expect(receiver.ledger.requests).toHaveLength(0)
+      expect(fakeApi.ledger.requests).toHaveLength(0)
       await holder.close()
       expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({
         status: 'succeeded',
         durable: true,
       })
-      expect(receiver.ledger.effects).toHaveLength(1)
+      expect(fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 
   test('charges once in a private window, even after its data is discarded', { tags: 'full' }, async () => {
     await using browser = await openPrivate(engine)
-    const receiver = withReceiver(browser)
+    const fakeApi = withReceiver(browser)
     const first = await browser.run(charge, { operationId: 'order-1' })
     expect(first).toMatchObject({ status: 'succeeded', source: 'receiver' })
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ source: 'journal' })
@@ -314,7 +314,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       source: 'receiver',
       key: first.key,
     })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
@@ -332,13 +332,13 @@ describe.each(enginesOfRun.filter((engine) => engine !== 'webkit'))('%s with sit
       )
     }
     await browser.launch()
-    const receiver = withReceiver(browser)
+    const fakeApi = withReceiver(browser)
     expect(await browser.run(charge, { operationId: 'order-1' })).toEqual(refused('unavailable'))
-    expect(receiver.ledger.requests).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
     expect(await browser.run(charge, { operationId: 'order-1', forgetful: true })).toMatchObject({
       status: 'succeeded',
       durable: false,
     })
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })

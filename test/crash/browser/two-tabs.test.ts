@@ -55,10 +55,10 @@ describe.each(engines)('%s', (engine) => {
     'sends 50 pending charges once each when two tabs resume together (Web Locks: %s)',
     async (withLocks) => {
       await using browser = await openRealBrowser(engine)
-      const receiver = createFakeApi()
-      browser.handle('/v1/', (request) => receiver.fetch(request))
+      const fakeApi = createFakeApi()
+      browser.handle('/v1/', (request) => fakeApi.fetch(request))
       expect(new Set(await browser.run(leavePending, COUNT))).toEqual(new Set(['deferred']))
-      expect(receiver.ledger.requests).toHaveLength(0)
+      expect(fakeApi.ledger.requests).toHaveLength(0)
 
       const summaries = (await browser.run(resumeInTwoFrames, withLocks)) as {
         total: number
@@ -66,8 +66,8 @@ describe.each(engines)('%s', (engine) => {
         failed: number
       }[]
       expect(summaries.map(({ failed }) => failed)).toEqual([0, 0])
-      expect(receiver.ledger.effects).toHaveLength(COUNT)
-      const { requests } = receiver.ledger
+      expect(fakeApi.ledger.effects).toHaveLength(COUNT)
+      const { requests } = fakeApi.ledger
       expect(new Set(requests.map((request) => request.key)).size).toBe(COUNT)
       expect(new Set(requests.map((request) => `${request.key} ${request.body}`)).size).toBe(COUNT)
       // The lease is taken in the same transaction that starts the attempt, so each entry has one sender.

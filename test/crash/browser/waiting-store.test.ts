@@ -26,7 +26,7 @@ let workerBundle: Promise<Bundle> | undefined
 async function setUp(engine: Engine) {
   const forMeter = (name: string) => ({ when: ({ body }: { body: string }) => body.includes(name) })
   const soldOut = { error: { code: 'sold_out' } }
-  const receiver = createFakeApi({
+  const fakeApi = createFakeApi({
     faults: [
       status(500, forMeter('failing')),
       status(400, { ...forMeter('rejected'), body: soldOut }),
@@ -37,7 +37,7 @@ async function setUp(engine: Engine) {
 
   const browser = await openRealBrowser(engine, engine === 'chromium' ? devToolsArgs : [])
   onTestFinished(() => browser.close())
-  browser.handle('/v1/', (request) => receiver.fetch(request))
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
   browser.handle('/session', () => Response.json({ scope: 'org_42/test', token: 't' }))
   browser.handle('/worker.js', async () => {
     workerBundle ??= bundleForBrowser({ worker: 'test/crash/browser/programs/service-worker.ts' }, { format: 'iife' })
@@ -48,7 +48,7 @@ async function setUp(engine: Engine) {
   const readList = () => browser.run(readShownList)
   await browser.run(openTill)
   await expect.poll(readList, eventually).toEqual([])
-  return { browser, receiver, readList }
+  return { browser, fakeApi, readList }
 }
 
 /** Runs in the page: shows the list, and counts IndexedDB transactions. Without `start()`, only the store polls. */
@@ -163,21 +163,21 @@ describe.each(enginesOfRun)('%s', (engine) => {
   })
 
   test("shows the service worker's results within five seconds", async () => {
-    const { browser, receiver, readList } = await setUp(engine)
+    const { browser, fakeApi, readList } = await setUp(engine)
     await browser.run(installWorker)
     await browser.run(signOut)
     for (const meter of ['booked', 'rejected']) await browser.run(record, meter)
     await expect.poll(readList, atOnce).toEqual(['booked: needs-sign-in', 'rejected: needs-sign-in'])
 
     await browser.run(askWorker)
-    await expect.poll(() => receiver.ledger.requests, eventually).toHaveLength(2)
+    await expect.poll(() => fakeApi.ledger.requests, eventually).toHaveLength(2)
 
     await expect.poll(readList, withinFiveSeconds).toEqual(['rejected: stuck'])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('Back restores the page from the cache after the service worker has sent its writes', async () => {
-    const { browser, receiver, readList } = await setUp(engine)
+    const { browser, fakeApi, readList } = await setUp(engine)
     await browser.run(installWorker)
     await browser.run(signOut)
     await browser.run(record, 'booked')
@@ -193,7 +193,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
     expect(await browser.run((page) => page.revivals)).toBe(1)
     await expect.poll(readList, atOnce).toEqual([])
-    expect(receiver.ledger.effects).toHaveLength(1)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
 
     await browser.run(queueInOtherTab, 'failing')
     await expect.poll(readList, withinFiveSeconds).toEqual(['failing: saved'])

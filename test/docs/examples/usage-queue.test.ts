@@ -55,7 +55,7 @@ async function letTimePass(): Promise<void> {
 }
 
 test('usage-queue: killed before, in and after the report, and every count is billed once', async () => {
-  const receiver = createFakeApi()
+  const fakeApi = createFakeApi()
   let worker: ChildProcess | undefined
   let moment = 'taken'
   let reportsBeforeKill = 0
@@ -70,12 +70,12 @@ test('usage-queue: killed before, in and after the report, and every count is bi
       // Nobody can mark the job as done while this lock is held.
       if (moment === 'reported')
         await (lock ??= holder.query(`BEGIN; SELECT FROM pgboss.job WHERE state = 'active' FOR UPDATE`))
-      const delivery = await receiver.handle(request)
+      const delivery = await fakeApi.handle(request)
       if (moment === 'billed') worker?.kill('SIGKILL')
       return delivery
     },
   })
-  const { ledger } = receiver
+  const { ledger } = fakeApi
   const billed = (): number => ledger.effects.reduce((sum, { params }) => sum + Number(params['quantity']), 0)
   try {
     for (moment of ['taken', 'billed', 'reported']) {

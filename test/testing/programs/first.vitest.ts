@@ -1,8 +1,8 @@
 import { expect, test, vi } from 'vitest'
-import { payOrder, receiver } from './shop.ts'
+import { payOrder, fakeApi } from './shop.ts'
 
 test('an order is charged', async () => {
   vi.useFakeTimers()
   await payOrder()
-  expect(receiver).toHaveOneEffect({ amount: 5000 })
+  expect(fakeApi).toHaveOneEffect({ amount: 5000 })
 })

@@ -2,9 +2,9 @@
 import { createBillingClient } from 'billonce'
 import { createFakeApi, type Receiver } from 'billonce/testing'
 
-export const receiver: Receiver = createFakeApi()
+export const fakeApi: Receiver = createFakeApi()
 
 export async function payOrder(): Promise<void> {
-  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })
+  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: fakeApi.fetch })
   await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-1' })
 }

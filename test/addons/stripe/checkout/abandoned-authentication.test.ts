@@ -3,7 +3,7 @@ import { findAlerts } from 'billonce/admin'
 import type { CheckoutParams, StripePaymentsOptions } from 'billonce/stripe'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, HOUR_MS, ID, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { HostedShop, PACK, PLAN } from './hosted-shop.ts'
@@ -31,9 +31,9 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
 
   test('blocks a new page until an hour after it has expired', { tags: 'full' }, async () => {
     const { shop } = await abandon(cart, fake)
-    await pass(DAY_MS + 59 * MINUTE_MS)
+    await advanceTime(DAY_MS + 59 * MINUTE_MS)
     expect(await shop.checkout()).toEqual({ status: 'processing' })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     const url = await shop.open()
     await shop.deliver()
     expect(await shop.open()).toBe(url)
@@ -45,17 +45,17 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
 
   test('counts the hour from an early expiry, also in another process', async () => {
     const { shop } = await abandon(cart, fake)
-    await pass(2 * HOUR_MS)
+    await advanceTime(2 * HOUR_MS)
     expect(await shop.checkout(otherCart)).toEqual({ status: 'processing' })
-    await pass(59 * MINUTE_MS)
+    await advanceTime(59 * MINUTE_MS)
     expect(await shop.checkout(otherCart)).toEqual({ status: 'processing' })
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     await shop.open(otherCart, shop.boot())
   })
 
   test('stays processing for cancel, find and the background work', async () => {
     const { shop } = await abandon(cart, fake)
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     await shop.runCron()
     expect([await shop.cancel(), await shop.find(), shop.shop.failed]).toEqual(['processing', 'processing', []])
   })
@@ -66,11 +66,11 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     async (isPolled) => {
       let released = 0
       const { shop } = await abandon(cart, fake, { onExpired: () => released++, onFailed: () => released++ })
-      await pass(2 * DAY_MS)
+      await advanceTime(2 * DAY_MS)
       if (isPolled) await shop.find()
       await shop.open()
       expect(released).toBe(0)
-      await pass(DAY_MS)
+      await advanceTime(DAY_MS)
       await shop.runCron()
       expect(released).toBe(1)
     },
@@ -79,7 +79,7 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
   test('releases its stock if Stripe rejects the next session', async () => {
     let released = 0
     const { shop } = await abandon(cart, fake, { onExpired: () => released++ })
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     await shop.checkout({ stripe: { ...cart, line_items: [{ price: 'price_gone', quantity: 1 }] } })
     await shop.runCron()
     expect(released).toBe(1)
@@ -89,7 +89,7 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     const { shop } = await abandon(cart, fake)
     const backup = await backUp(shop.journal)
     await shop.checkout(otherCart)
-    await pass(loss === 'lost' ? HOUR_MS : 2 * DAY_MS)
+    await advanceTime(loss === 'lost' ? HOUR_MS : 2 * DAY_MS)
     const url = await shop.open()
     shop.replaceJournal(loss === 'lost' ? createJournal() : await restore(backup))
     expect(await shop.open()).toBe(url)
@@ -98,7 +98,7 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
   test('is replaced once wherever the process dies', { tags: 'full' }, async () => {
     for (let point = 1, hasDied = true; hasDied; point += 1) {
       const { shop } = await abandon(cart, fake)
-      await pass(2 * DAY_MS)
+      await advanceTime(2 * DAY_MS)
       hasDied = await shop.crash(point, (payments) => shop.startCheckout({}, payments))
       await shop.open()
       expect(shop.stripe.ledger.sessions).toHaveLength(2)
@@ -110,7 +110,7 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     ['raises paid-twice beside a second payment', true, ['paid-twice']],
   ])('that succeeds after all %s', async (_name, hasPaidAgain, reasons) => {
     const { shop, intentId } = await abandon(cart, fake)
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     const url = await shop.open()
     if (hasPaidAgain) shop.pay(url)
     shop.stripe.answerCheck(intentId, 'yes')
@@ -125,7 +125,7 @@ test.each(['payByCard', 'payBySavedCard'] as const)('%s pays the order after tha
   const { shop } = await abandon(PACK)
   await shop[method](VISA)
   expect(shop.paid).toEqual([])
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   await shop[method](VISA)
   await shop.runCron()
   shop.expectPaidOnce(5000)
@@ -138,6 +138,6 @@ test('a processing payment keeps blocking, also behind a newer one in 3-D Secure
   shop.pay(await shop.open(params), VISA, { isSlow: true })
   const other = await settled(shop.payments.checkout('other', params))
   shop.stripe.paySession(other.status === 'requires-action' ? other.url : '', THREE_D_SECURE)
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   expect(await settled(shop.payments.checkout(ID, params))).toEqual({ status: 'processing' })
 })

@@ -2,7 +2,7 @@
 import { prune } from 'billonce/admin'
 import { describe, expect, test, vi } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import {
   countRequests,
   DAY_MS,
@@ -42,10 +42,10 @@ function setUp(customer: string | undefined, options = {}): HostedShop {
 /** Five pages of open sessions and three of payments, at the start and again at the end of the wait. */
 async function passBusy({ stripe }: HostedShop, waitMs: number): Promise<void> {
   for (const ms of [5 * MINUTE_MS, waitMs]) {
-    await pass(ms)
+    await advanceTime(ms)
     stripe.addTraffic({ open: 450, paid: 250 })
   }
-  await pass(5 * MINUTE_MS)
+  await advanceTime(5 * MINUTE_MS)
 }
 
 async function count(shop: HostedShop, call: () => Promise<unknown>): Promise<[unknown, number]> {
@@ -85,7 +85,7 @@ async function callInRush(shop: HostedShop, call: () => Promise<unknown>): Promi
     const [result, requests] = await count(shop, call)
     expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
     if (result !== 'checking' || waitedMs > 2 * MINUTE_MS) return result
-    await pass(15_000)
+    await advanceTime(15_000)
   }
 }
 
@@ -108,9 +108,9 @@ const CARTS_OF_RUN = casesOfRun(CARTS, 5)
 describe.each(CARTS_OF_RUN)('$buyer with $cart, in a rush', ({ customer, first, second, beforeMs, afterMs }) => {
   async function abandon(): Promise<HostedShop> {
     const shop = setUpRush(customer)
-    await pass(beforeMs)
+    await advanceTime(beforeMs)
     await shop.open({ stripe: first })
-    await pass(afterMs)
+    await advanceTime(afterMs)
     return shop
   }
   const changeCart = async (shop: HostedShop): Promise<string> => (await shop.checkout({ stripe: second })).status
@@ -221,7 +221,7 @@ test.each([undefined, 'cus_1'])(
       shop.stripe.addTraffic({ open: 5 })
       await shop.crash(point, (payments) => payments.checkout(ID, shop.defaults))
       shop.stripe.addTraffic({ open: 1 })
-      await pass(5 * MINUTE_MS)
+      await advanceTime(5 * MINUTE_MS)
       const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
       expect(result).toBe('generic_decline')
       expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
@@ -240,7 +240,7 @@ test('a declined card that waits for the attempt of a dead process', async () =>
 test('a call costs the same in a rush and in one that is ten times as large', async () => {
   const countIn = async (pages: number): Promise<[unknown, number]> => {
     const shop = setUpRush(undefined)
-    await pass(2 * DAY_MS)
+    await advanceTime(2 * DAY_MS)
     shop.stripe.addTraffic({ open: pages, paid: pages })
     return await count(shop, () => shop.payByCard(VISA))
   }
@@ -254,7 +254,7 @@ test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
 ])('%s makes no search for an expired cart, but cancel() does', { tags: 'full' }, async (_, call) => {
   const shop = setUp('cus_1')
   await shop.open()
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   await call(shop)
   await call(shop)
   expect([countRequests(shop.shop, 'search'), countRequests(shop.shop, 'list-sessions')]).toEqual([0, 0])
@@ -276,7 +276,7 @@ test('a sign-up finds a card payment of its order that a backup lacks', async ()
   const shop = setUp('cus_1')
   const backup = await backUp(shop.journal)
   await shop.payByCard(VISA)
-  await pass(2 * DAY_MS)
+  await advanceTime(2 * DAY_MS)
   shop.paid.length = 0
   shop.replaceJournal(await restore(backup))
   expect(await shop.checkout({ stripe: PLAN })).toEqual({ status: 'refused', code: 'other-payment' })
@@ -286,7 +286,7 @@ test("a key conflict makes a sign-up search beyond its customer's lists", async 
   const shop = setUp('cus_1')
   const backup = await backUp(shop.journal)
   shop.pay(await shop.open({ stripe: PLAN }))
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   shop.replaceJournal(await restore(backup))
   expect(await shop.checkout({ stripe: PLAN, customer: 'cus_2' })).toEqual({ status: 'refused', code: 'other-payment' })
 })
@@ -355,7 +355,7 @@ test.each([
   const shop = setUp(undefined, { expireDuringPayment: 'let-finish' })
   shop.pay(await shop.open(), THREE_D_SECURE)
   shop.stripe.addTraffic({ paid: 250 })
-  await pass(waitMs)
+  await advanceTime(waitMs)
   expect(await shop.checkout({ stripe: TWO_PACKS })).toEqual({ status: 'processing' })
 })
 
@@ -367,9 +367,9 @@ describe('after a restore, the open session of an earlier customer is expired', 
     const shop = setUp('cus_1')
     const backup = await backUp(shop.journal)
     await shop.open({ stripe: TWO_PACKS })
-    await pass(waitMs)
+    await advanceTime(waitMs)
     const url = await shop.open()
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     shop.stripe.addTraffic({ open })
     shop.replaceJournal(await restore(backup))
     await shop.open({ customer: 'cus_2' })
@@ -380,7 +380,7 @@ describe('after a restore, the open session of an earlier customer is expired', 
 test('an order that is older than the journal reads all payments that the search still lacks', async () => {
   const shop = setUp(undefined)
   await shop.payByCard(VISA)
-  await pass(5000)
+  await advanceTime(5000)
   shop.stripe.addTraffic({ paid: 450 })
   shop.stripe.forgetKeys()
   shop.paid.length = 0

@@ -3,7 +3,7 @@ import { InvalidInputError } from 'billonce'
 import type { CheckoutParams } from 'billonce/stripe'
 import { loseResponse, savedFailure } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../guarantees/actions.ts'
 import { postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
@@ -38,9 +38,9 @@ test('reuses the Checkout Session if only the parameter order differs, and does 
 test('replaces a Checkout Session that expires in less than ten minutes', async () => {
   const shop = new HostedShop()
   const first = await shop.open()
-  await pass(DAY_MS - 11 * MINUTE_MS)
+  await advanceTime(DAY_MS - 11 * MINUTE_MS)
   expect(await shop.open()).toBe(first)
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   expect(await shop.open()).not.toBe(first)
   expect(shop.pay(first)).toBe('closed')
 })
@@ -60,7 +60,7 @@ describe.each([
     const shop = new HostedShop({ faults: [loseResponse({ kind: 'create-session' })] })
     expect(await shop.checkout()).toMatchObject({ status: 'checking' })
     shop.stripe.faults.clear()
-    await pass(waitMs)
+    await advanceTime(waitMs)
     shop.pay(await shop.open({}, shop.boot()))
     await shop.find()
     shop.expectPaidOnce(5000)
@@ -70,7 +70,7 @@ describe.each([
     for (let point = 0, hasDied = true; hasDied; point += 1) {
       const shop = new HostedShop()
       hasDied = await shop.crash(point, async (payments) => await shop.startCheckout({}, payments))
-      await pass(waitMs)
+      await advanceTime(waitMs)
       shop.pay(await shop.open())
       await shop.find()
       shop.expectPaidOnce(5000)
@@ -84,7 +84,7 @@ test.each(['at once', 'later'])(
     const fault = savedFailure(500, { kind: 'create-session', times: 1, afterEffect: when === 'at once' })
     const shop = new HostedShop({ faults: [fault] })
     await shop.checkout()
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     const url = await shop.open()
     if (when === 'later') {
       const body = shop.stripe.ledger.requests.find(({ did }) => did === 'failed')?.body ?? ''
@@ -104,7 +104,7 @@ test('an order can still be paid after twelve Checkout Sessions expired in twelv
   const shop = new HostedShop()
   for (let day = 1; day <= 12; day += 1) {
     await shop.open()
-    await pass(DAY_MS + MINUTE_MS)
+    await advanceTime(DAY_MS + MINUTE_MS)
   }
   shop.pay(await shop.open())
   await shop.find()
@@ -116,7 +116,7 @@ test('limits an order to ten Checkout Sessions a day', async () => {
   const shop = new HostedShop()
   for (let change = 0; change < 10; change += 1) await shop.open({ stripe: { ...PACK, metadata: { change } } })
   expect(await shop.checkout()).toEqual({ status: 'refused', code: 'too-many-tries' })
-  await pass(DAY_MS + MINUTE_MS)
+  await advanceTime(DAY_MS + MINUTE_MS)
   await shop.open()
 })
 

@@ -5,7 +5,7 @@ import type { CheckoutParams, Reversal } from 'billonce/stripe'
 import type { SessionInput } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, ID, MINUTE_MS, openAdminClient, VISA } from '../guarantees/actions.ts'
 import { chairs } from '../shop.ts'
 import { HostedShop, PACK } from './hosted-shop.ts'
@@ -24,7 +24,7 @@ describe('without webhooks', () => {
     const shop = new HostedShop()
     shop.payments.start()
     shop.pay(await shop.open())
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     await shop.payments.close()
     shop.expectPaidOnce(5000)
   })
@@ -80,7 +80,7 @@ test.each([
     events,
     shop.boot({ onPaid: async () => await Promise.reject(new Error('The database is down.')) }),
   )
-  await pass(5 * MINUTE_MS)
+  await advanceTime(5 * MINUTE_MS)
   expect(new Set(await shop.deliver([...events, ...events]))).toEqual(new Set([200]))
   shop.expectPaidOnce(5000)
   expect(shop.shop.failed).toEqual([])
@@ -103,7 +103,7 @@ test('another process reruns onPaid after a crash during the callback', async ()
     },
   })
   dying.find(ID).catch(() => {})
-  await pass(1000)
+  await advanceTime(1000)
   expect(isDead).toBe(true)
   await shop.runCron()
   shop.expectPaidOnce(5000)
@@ -135,7 +135,7 @@ describe.each(['requires_payment_method', 'canceled'] as const)(
       const old = await shop.open()
       shop.pay(old, DEBIT)
       if (isSeen) expect(await shop.checkout()).toEqual({ status: 'processing' })
-      await pass(3 * DAY_MS)
+      await advanceTime(3 * DAY_MS)
       if (isSeen) expect([await shop.find(), shop.paid]).toEqual(['processing', []])
       shop.finish(old, 'failed')
       if (source === 'cron') await shop.runCron()
@@ -178,7 +178,7 @@ test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
     expect(await shop.payByCard(VISA)).toBe('succeeded')
   }
   await expectPaid()
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   await shop.step(prune(openAdminClient(shop.shop), { bodiesAfterMs: 0 }))
   await expectPaid()
   await shop.deliver()

@@ -1,7 +1,7 @@
 /** What an earlier payment attempt or session leaves behind must not disturb the order's current one. */
 import { loseRequest } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { listPayable } from '../simulation/payable.ts'
 import { HostedShop, TWO_PACKS } from './hosted-shop.ts'
@@ -14,7 +14,7 @@ function setUp() {
   const onFailed = (): unknown => failures.push(listPayable(shop.stripe, shop.urls))
   const shop: HostedShop = new HostedShop({}, { onFailed, onExpired() {} })
   const resume = async (): Promise<void> => {
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     await shop.step(shop.payments.resume())
   }
   return { shop, failures, resume }

@@ -1,7 +1,7 @@
 /** The journal is lost, or restored from a backup, while Stripe has a session of the order. */
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, ID, MINUTE_MS, postCharge, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { addTraffic, postToStripe } from '../simulation/traffic.ts'
@@ -20,7 +20,7 @@ async function openAndLose(shop: HostedShop, loss: (typeof LOSSES)[number], cust
   const backup = await backUp(shop.journal)
   const url = await shop.open()
   const lose = async (waitMs: number): Promise<void> => {
-    await pass(waitMs)
+    await advanceTime(waitMs)
     shop.replaceJournal(loss === 'lost' ? createJournal() : await restore(backup))
   }
   return { url, since, lose }
@@ -99,7 +99,7 @@ test.each(EXPIRE_SWITCHES)(
     await lose(1000)
     await shop.checkout({ stripe: TWO_PACKS })
     shop.finish(url, 'succeeded')
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     for (const other of shop.urls) shop.pay(other)
     await shop.runCron()
     shop.expectPaidOnce(switches.expireDuringPayment === 'cancel-intent' ? 10_000 : 5000)

@@ -3,7 +3,7 @@ import type { CheckoutParams, StripePayments } from 'billonce/stripe'
 import { loseResponse } from 'billonce/testing'
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { hasReleases, PREVIOUS_RELEASE } from '../../../support/releases.ts'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, HOUR_MS, ID, listIntents, MINUTE_MS, VISA } from '../guarantees/actions.ts'
 import { createJournal } from '../simulation/database.ts'
 import { loadPayments } from '../simulation/releases.ts'
@@ -63,7 +63,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
       await shop.checkout({}, versions[first])
       shop.stripe.faults.clear()
       expect(await shop.open({}, versions[second])).toBe(await shop.open({}, versions[first]))
-      await pass(25 * HOUR_MS)
+      await advanceTime(25 * HOUR_MS)
       await shop.step(versions[first].resume())
       await shop.step(versions[second].resume())
       expect([shop.stripe.ledger.sessions.length, calls]).toEqual([1, ['expired']])
@@ -106,7 +106,7 @@ describe('after a create that Stripe has rejected', () => {
       await shop.checkout({ stripe: ARCHIVED }, versions.previous)
       await shop.checkout({ stripe: ARCHIVED }, versions.previous)
       const [placeholder = ''] = listIntents(shop.shop)
-      await pass(MINUTE_MS)
+      await advanceTime(MINUTE_MS)
       if (journal !== 'kept') shop.replaceJournal(createJournal())
       if (journal === 'lost and rebuilt') await shop.step(shop.payments.restore({ since: 0 }))
       await shop.deliver()

@@ -2,7 +2,7 @@
 import { loseRequest, loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { isFull } from '../../../support/length.ts'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { lastIntent, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { EXPIRE_SWITCHES, HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
 
@@ -40,7 +40,7 @@ describe('a price change while a Checkout Session is open', () => {
       const shop = new HostedShop()
       await shop.open()
       hasDied = await shop.crash(point, async (payments) => await shop.startCheckout({ stripe: TWO_PACKS }, payments))
-      await pass(2 * MINUTE_MS)
+      await advanceTime(2 * MINUTE_MS)
       await shop.open()
       for (const url of shop.urls) shop.pay(url)
       await shop.find()

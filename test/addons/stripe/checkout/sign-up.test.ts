@@ -5,7 +5,7 @@ import type { SignUpAnswer, SignUpParams } from 'billonce/stripe'
 import { loseRequest } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test, vi } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, expiredKey, stripeError, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
 import { createJournal } from '../simulation/database.ts'
@@ -88,7 +88,7 @@ test('reads the sessions and subscriptions of the connected account', async () =
   const id = await subscribe({ account: 'acct_1' })
   loseJournal()
   expect(await click({ account: 'acct_1' })).toMatchObject({ status: 'subscribed', subscription: { id } })
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(await click({ account: 'acct_1', customer: 'cus_2' })).toMatchObject({ status: 'subscribed' })
   expect(new Set(stripe.ledger.requests.map(({ account }) => account))).toEqual(new Set(['acct_1']))
 })
@@ -96,10 +96,10 @@ test('reads the sessions and subscriptions of the connected account', async () =
 test.each(['the same order', 'a later order'])('an abandoned 3-D Secure stops blocking %s', async (which) => {
   const { stripe, click, open, checkout } = openSaas({ expireDuringPayment: 'let-finish' })
   stripe.paySession(await open(), THREE_D_SECURE)
-  await pass(DAY_MS + 59 * 60_000)
+  await advanceTime(DAY_MS + 59 * 60_000)
   if (which === 'a later order') await checkout('plan:ada:2')
   expect((await click()).status).toBe('processing')
-  await pass(60_000)
+  await advanceTime(60_000)
   stripe.paySession(await open())
   expect([(await click()).status, stripe.ledger.subscriptions.length]).toEqual(['subscribed', 1])
 })
@@ -230,7 +230,7 @@ test('finds the subscription of an earlier customer ID by its metadata', async (
   await click()
   // The search is a minute late.
   expect([(await click({ customer: 'cus_2' })).status, shop.errors.length]).toEqual(['checking', 1])
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
   stripe.cancelSubscription(id)
   expect(await click({ customer: 'cus_2' })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
@@ -239,7 +239,7 @@ test('finds the subscription of an earlier customer ID by its metadata', async (
 test('a lost journal and another customer ID still give no second subscription', async () => {
   const { stripe, click, subscribe, loseJournal } = openSaas()
   const id = await subscribe()
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   loseJournal()
   expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
   stripe.faults.add(loseRequest({ kind: 'search-subscriptions' }))
@@ -341,7 +341,7 @@ describe("nextOrderId with used: 'fulfilled'", () => {
     shop.payments = shop.newBackend({ onPaid: () => Promise.reject(new Error('The database is down.')) })
     await buy()
     expect(await next()).toBe('pack:ada:2')
-    await pass(DAY_MS)
+    await advanceTime(DAY_MS)
     await settled(working.resume())
     expect([await next(), shop.told]).toEqual(['pack:ada:3', ['pack:ada:1', 'pack:ada:2']])
   })

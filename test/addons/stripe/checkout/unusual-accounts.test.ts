@@ -1,6 +1,6 @@
 /** Accounts that are busy or slow, and objects that are rare at Stripe. */
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, HOUR_MS, ID, VISA } from '../guarantees/actions.ts'
 import { addTraffic, postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
@@ -28,7 +28,7 @@ test("creates a new session for a guest even if listing sessions exceeds the cal
   const shop = new HostedShop()
   shop.defaults = { stripe: PACK, createdAt: new Date() }
   await shop.open()
-  await pass(DAY_MS + HOUR_MS)
+  await advanceTime(DAY_MS + HOUR_MS)
   await addTraffic(shop.stripe)
   intercept(shop, async (body, url) => {
     if (url.includes('?')) await new Promise((resolve) => setTimeout(resolve, 8000))
@@ -40,7 +40,7 @@ test("creates a new session for a guest even if listing sessions exceeds the cal
 test("does not page through all the account's sessions after a customer's session expires", async () => {
   const shop = new HostedShop()
   await shop.open()
-  await pass(DAY_MS + HOUR_MS)
+  await advanceTime(DAY_MS + HOUR_MS)
   await addTraffic(shop.stripe)
   const before = shop.stripe.ledger.requests.length
   expect(await shop.cancel()).toBe('canceled')
@@ -64,7 +64,7 @@ test('restore({ since }) reports a PaymentIntent with copied session metadata, a
   const url = await shop.open()
   shop.pay(url)
   await shop.find()
-  await pass(3 * DAY_MS)
+  await advanceTime(3 * DAY_MS)
   const metadata = Object.entries(shop.stripe.sessionIntent(url)?.metadata ?? {})
   const fields = { amount: '900', currency: 'eur', confirm: 'true', payment_method: VISA, return_url: 'https://a.test' }
   const body = new URLSearchParams([

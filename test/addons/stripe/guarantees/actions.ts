@@ -6,7 +6,7 @@ import type { Answer, StripePayments } from 'billonce/stripe'
 import { status } from 'billonce/testing'
 import type { Fault, FaultTarget } from 'billonce/testing'
 import type { Card } from 'billonce/testing/stripe'
-import { pass, settled } from '../../../support/world.ts'
+import { advanceTime, settled } from '../../../support/world.ts'
 import { chairs } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 
@@ -83,14 +83,14 @@ export async function runDyingJob(
   const worker = shop.newBackend({ journal, fetch, onError: () => {} })
   // The call times out on its journal later, which a dead process would not live to see.
   worker.charge(ID, { ...chairs, ...shop.orders.get(ID), customer: 'cus_1', paymentMethod }).catch(() => {})
-  await pass(1000)
+  await advanceTime(1000)
   if (!isDead) throw new Error(`The worker did not get to the point "${at}".`)
 }
 
 /** Calls `resume()` a few times over a day, each time in a new process, as a cron job does. */
 export async function runCron(shop: Shop, journal: JournalStore = shop.journal): Promise<void> {
   for (const waitMs of [2 * MINUTE_MS, 2 * MINUTE_MS, 2 * HOUR_MS, DAY_MS, 2 * MINUTE_MS]) {
-    await pass(waitMs)
+    await advanceTime(waitMs)
     await settled(shop.newBackend({ journal }).resume())
   }
 }

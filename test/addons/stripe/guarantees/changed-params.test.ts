@@ -3,7 +3,7 @@ import { memoryJournal } from 'billonce'
 import type { FormFields, Order } from 'billonce/stripe'
 import { expect, test } from 'vitest'
 import { hasReleases } from '../../../support/releases.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import { loadPayments } from '../simulation/releases.ts'
@@ -158,7 +158,7 @@ test.each([
   for (const card of [first, second, first, second]) expect(await send(shop, card)).toEqual(declined)
   expect([countDeclines(shop), countRequests(shop, 'cancel')]).toEqual([2, 1])
 
-  await pass(DAY_MS + MINUTE_MS)
+  await advanceTime(DAY_MS + MINUTE_MS)
   await send(shop, first)
   expect(countDeclines(shop)).toBe(3)
 })
@@ -170,7 +170,7 @@ test('the decline of a replaced intent lasts its whole day', async () => {
   const declined = await runJob(shop, card)
   await runJob(shop, saveCard(shop, DECLINED))
 
-  await pass(dayEndsAtMs - MINUTE_MS - Date.now())
+  await advanceTime(dayEndsAtMs - MINUTE_MS - Date.now())
 
   expect(await runJob(shop, card)).toEqual(declined)
   expect([countDeclines(shop), countRequests(shop, 'cancel')]).toEqual([2, 1])
@@ -264,7 +264,7 @@ test.runIf(hasReleases()).for([0, 1])(
       onPaid() {},
     })
     if (declines > 0) await postCharge(shop, DECLINED)
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
 
     const card = saveCard(shop, DECLINED)
     await runJob(shop, card, previous)

@@ -7,7 +7,7 @@ import type { Fault } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
@@ -55,7 +55,7 @@ function deployOn(shop: Shop, journal: JournalStore): JournalStore {
 const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>> = {
   async 'a lost journal'(shop, card) {
     await postCharge(shop, card)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     return deployOn(shop, memoryJournal())
   },
   async 'a lost journal whose order had a second intent'(shop, card) {
@@ -63,13 +63,13 @@ const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>
     await postCharge(shop, DECLINED)
     setPrice(shop, 5000)
     await postCharge(shop, card)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     return deployOn(shop, memoryJournal())
   },
   async 'a backup from before the order'(shop, card) {
     const backup = await backUp(shop.journal)
     await postCharge(shop, card)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     return deployOn(shop, await restore(backup))
   },
   async 'a backup from before the second intent'(shop, card) {
@@ -78,7 +78,7 @@ const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>
     const backup = await backUp(shop.journal)
     setPrice(shop, 5000)
     await postCharge(shop, card)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     return deployOn(shop, await restore(backup))
   },
   async "a backup from before the create's response"(shop, card) {
@@ -87,7 +87,7 @@ const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>
     shop.stripe.faults.clear()
     const backup = await backUp(shop.journal)
     await postCharge(shop, card)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     return deployOn(shop, await restore(backup))
   },
 }
@@ -127,7 +127,7 @@ describe.each(casesOfRun(Object.entries(LOSSES), 2))('after %s', (loss, lose) =>
       shop.stripe.faults.add(fault)
       await postCharge(shop, VISA)
       shop.stripe.faults.clear()
-      await pass(waitMs)
+      await advanceTime(waitMs)
       await settled(shop.payments.resume())
       setPrice(shop, amount)
       expect(await postCharge(shop, VISA)).toBe('succeeded')
@@ -212,9 +212,9 @@ test('resume() does not charge again when a restored backup shows a paid order a
   const shop = openOldShop()
   await runDyingJob(shop, saveCard(shop, VISA), 'before create')
   const backup = await backUp(shop.journal)
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   await settled(shop.payments.resume())
-  await pass(3 * DAY_MS)
+  await advanceTime(3 * DAY_MS)
   await runCron(shop, await restore(backup))
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
@@ -234,7 +234,7 @@ test.each(['the "big" one', 'C:\\orders\\7', 'this or that', "Ann's and Bob's"])
     const shop = openOldShop()
     shop.orders.set(id, chairs)
     await postCharge(shop, VISA, id)
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     deployOn(shop, memoryJournal())
     expect(await settled(shop.payments.find(id))).toMatchObject({ status: 'paid' })
     const searches = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'search')
@@ -290,7 +290,7 @@ describe('a malformed search response from Stripe', () => {
     for (const secretKey of ['sk_live_1', 'rk_live_1']) {
       const shop = openOldShop()
       await postCharge(shop, VISA)
-      await pass(3 * DAY_MS)
+      await advanceTime(3 * DAY_MS)
       shop.payments = shop.newBackend({ journal: memoryJournal(), secretKey })
       shop.stripe.faults.add(fault)
       expect(await postCharge(shop, VISA)).toBe('checking')
@@ -315,7 +315,7 @@ test('cancel() searches before it closes an order whose debit a backup has as pr
   shop.stripe.settle(lastIntent(shop), 'failed')
   setPrice(shop, 6000)
   await postCharge(shop, VISA)
-  await pass(3 * DAY_MS)
+  await advanceTime(3 * DAY_MS)
   const journal = deployOn(shop, await restore(backup))
   expect(await settled(shop.payments.cancel(ID))).toBe('paid')
   const entries = await journal.history({ scope: 'shop/test', kind: 'stripe-payment', operationId: ID })

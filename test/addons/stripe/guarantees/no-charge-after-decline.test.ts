@@ -1,7 +1,7 @@
 /** After a caller was told declined, refused or canceled, no money moves for that try without a new call. */
 import { delay, loseRequest } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import {
@@ -98,7 +98,7 @@ describe('while a charge of a saved card is in progress', () => {
     const paymentMethod = saveCard(shop, VISA)
     shop.stripe.faults.add(loseRequest({ kind: 'confirm', times: 4, when: ({ body }) => body.includes(paymentMethod) }))
     const done = shop.newBackend().charge(ID, { ...chairs, customer: 'cus_1', paymentMethod })
-    await pass(100)
+    await advanceTime(100)
     return { done }
   }
 
@@ -124,7 +124,7 @@ describe('while a charge of a saved card is in progress', () => {
     await postCharge(shop, DECLINED)
     const job = await startJob(shop)
     const page = shop.newPage().charge({ ...chairs, paymentMethod: shop.stripe.token(DECLINED) }, { operationId: ID })
-    await pass(100)
+    await advanceTime(100)
     expect(['checking', 'succeeded']).toContain(await getState(shop))
     await settled(Promise.all([job.done, page]))
   })
@@ -134,7 +134,7 @@ describe('while a charge of a saved card is in progress', () => {
     await postCharge(shop, DECLINED)
     shop.stripe.faults.add(delay(5000, { kind: 'confirm' }))
     const done = shop.newBackend().charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) })
-    await pass(1000)
+    await advanceTime(1000)
     expect(await getState(shop)).toBe('checking')
     expect(await settled(done)).toMatchObject({ status: 'paid' })
   })

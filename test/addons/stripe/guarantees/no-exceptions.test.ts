@@ -1,7 +1,7 @@
 /** A "no" is also final beside another tab's 3-D Secure, for a page that resends, and for a closed order. */
 import { loseRequest, loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { HostedShop, PACK } from '../checkout/hosted-shop.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
@@ -66,7 +66,7 @@ describe('a failure that is due while another attempt is in 3-D Secure', () => {
     await postCharge(shop, DEBIT)
     shop.stripe.settle(lastIntent(shop), 'failed')
     expect(await postCharge(shop, THREE_D_SECURE)).toBe('requires_action')
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     await settled(shop.payments.resume())
     expect(shop.failed).toEqual([])
     return shop
@@ -81,7 +81,7 @@ describe('a failure that is due while another attempt is in 3-D Secure', () => {
 
   test('is reported after the abandoned PaymentIntent is canceled', async () => {
     const shop = await setUp()
-    await pass(20 * MINUTE_MS)
+    await advanceTime(20 * MINUTE_MS)
     await settled(shop.payments.resume())
     expect([shop.stripe.intent(lastIntent(shop)).status, shop.failed.length]).toEqual(['canceled', 1])
   })
@@ -96,7 +96,7 @@ test.each([
   shop.stripe.faults.add(fault)
   expect(await send(shop, token)).toBe('checking')
   shop.stripe.faults.clear()
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   await settled(shop.payments.resume())
   expect(shop.failed).toEqual([`${ID}: not-paid`])
   expect([await send(shop, token), shop.stripe.ledger.charges]).toEqual(['not-paid', []])
@@ -121,7 +121,7 @@ describe('a closed order reports only canceled', () => {
   test('for a declined card whose worker has died', async () => {
     const shop = openCustomerShop()
     await runDyingJob(shop, saveCard(shop, DECLINED), 'after confirm')
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     await settled(shop.payments.cancel(ID))
     await runCron(shop)
     expect(shop.failed).toEqual([`${ID}: canceled`])
@@ -166,6 +166,6 @@ test('a resend pays as long as onFailed has not run', async () => {
   shop.stripe.faults.add(loseResponse({ kind: 'create' }))
   await send(shop, token)
   shop.stripe.faults.clear()
-  await pass(10 * MINUTE_MS)
+  await advanceTime(10 * MINUTE_MS)
   expect([await send(shop, token), shop.failed]).toEqual(['succeeded', []])
 })

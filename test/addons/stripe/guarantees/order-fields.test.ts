@@ -1,7 +1,7 @@
 /** Orders that worked before billonce read `createdAt` and added metadata of its own keep working. */
 import type { Order } from 'billonce/stripe'
 import { describe, expect, test } from 'vitest'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import { createJournal } from '../simulation/database.ts'
@@ -50,7 +50,7 @@ describe("an order's createdAt from a database row", () => {
     test('uses createdAt to avoid charging an old order again after a database restore', async () => {
       const shop = openWithRow(format(new Date()))
       expect(await postCharge(shop, VISA)).toBe('succeeded')
-      await pass(3 * DAY_MS)
+      await advanceTime(3 * DAY_MS)
       shop.payments = shop.newBackend({ journal: createJournal(90 * DAY_MS) })
       expect(await postCharge(shop, VISA)).toBe('succeeded')
       expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -103,7 +103,7 @@ describe('metadata', () => {
     const shop = openShop()
     shop.orders.set(ID, createOrder(49))
     expect(await postCharge(shop, VISA)).toBe('succeeded')
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     shop.payments = shop.newBackend({ journal: createJournal() })
     expect(await postCharge(shop, VISA)).toBe('succeeded')
     expect(shop.stripe.ledger.charges).toHaveLength(1)

@@ -1,7 +1,7 @@
 /** The shop's old code has created a PaymentIntent for the order, and the shop names it. */
 import { status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { pass, virtualTime } from '../../../support/world.ts'
+import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { HostedShop } from '../checkout/hosted-shop.ts'
 import { chairs } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
@@ -51,7 +51,7 @@ describe.each([
     const shop = new HostedShop({ cancelsDebits: false })
     const url = await shop.open()
     shop.urls.clear()
-    await pass(10 * HOUR_MS)
+    await advanceTime(10 * HOUR_MS)
     await shop.step(shop.payments.resume({ dueOnly: true }))
     shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent: await createOldIntent(shop, card) })
     shop.stripe.faults.add(stripeError(429, {}, { kind: 'expire-session' }))
@@ -148,7 +148,7 @@ test.each(['cancel', 'status'])('an unpaid one does not hide a lost payment from
   const shop = new HostedShop()
   const intent = await createOldIntent(shop)
   shop.pay(await shop.open())
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   shop.replaceJournal(createJournal())
   shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
   if (call === 'cancel') expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('paid')
@@ -172,7 +172,7 @@ test('finds its money after a person has given up on it, when it is named again'
   const shop = new HostedShop({ cancelsDebits: false })
   const intent = await createOldIntent(shop, DEBIT)
   await shop.checkout({ intent })
-  await pass(22 * DAY_MS)
+  await advanceTime(22 * DAY_MS)
   expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'too late' } }))).toBe('canceled')
   shop.stripe.settle(intent)
   expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('paid')
@@ -182,7 +182,7 @@ test('finds its money after a person has given up on it, when it is named again'
 test('force does not close an order whose payment the journal has lost', async () => {
   const shop = new HostedShop()
   shop.pay(await shop.open())
-  await pass(HOUR_MS)
+  await advanceTime(HOUR_MS)
   shop.replaceJournal(createJournal())
   const options = { intent: 'pi_typo', force: { by: 'Ada', why: 'a typo' } }
   expect(await shop.step(shop.payments.cancel(ID, options))).toBe('paid')
@@ -220,7 +220,7 @@ test.each([true, false])(
     const backup = await backUp(shop.journal)
     shop.stripe.settle(intent, 'failed')
     expect(await postCharge(shop.shop, VISA)).toBe('succeeded')
-    await pass(3 * DAY_MS)
+    await advanceTime(3 * DAY_MS)
     shop.paid.length = 0
     shop.replaceJournal(await restore(backup))
     expect(await shop.cancel()).toBe('paid')

@@ -2,7 +2,7 @@
 import { prune } from 'billonce/admin'
 import { loseRequest } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import { DAY_MS, DECLINED, getState, ID, lastIntent, openAdminClient, postCharge, runCron, VISA } from './actions.ts'
@@ -55,7 +55,7 @@ test.each<[string, (shop: Shop) => Promise<unknown>, string]>([
   const shop = openShop()
   shop.orders.set(ID, { ...chairs, createdAt: new Date() })
   await prepare(shop)
-  await pass(35 * DAY_MS)
+  await advanceTime(35 * DAY_MS)
   const before = await getState(shop)
   await settled(prune(openAdminClient(shop)))
   expect(await getState(shop)).toBe(before)

@@ -2,7 +2,7 @@
 import { memoryJournal } from 'billonce'
 import { savedFailure } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
 
 virtualTime()
@@ -12,7 +12,7 @@ const job = { ...chairs, paymentMethod: 'pm_card_visa' }
 test('does not charge again when the journal is lost and a webhook names an orphaned PaymentIntent', async () => {
   const shop = openShop({ stripe: { faults: [savedFailure(500, { kind: 'create', times: 1, afterEffect: true })] } })
   expect(await settled(shop.payments.charge('order-991', job))).toMatchObject({ status: 'paid' })
-  await pass(600_000)
+  await advanceTime(600_000)
   const payments = shop.newBackend({ journal: memoryJournal() })
   expect((await payments.handle(await shop.stripe.webhook(shop.stripe.events[0]!))).status).toBe(200)
   expect(await settled(payments.charge('order-991', job))).toMatchObject({ status: 'paid' })
@@ -51,7 +51,7 @@ test('does not report a replayed decline for an order that was paid after the ba
   const backup = memoryJournal()
   await backup.insert((await entryOf(shop))!, [])
   expect(await settled(shop.payments.charge('order-991', { ...job, amount: 4000 }))).toMatchObject({ status: 'paid' })
-  await pass(600_000)
+  await advanceTime(600_000)
   const restored = shop.newBackend({ journal: backup })
   expect(await settled(restored.charge('order-991', declined))).toMatchObject({ status: 'paid' })
   expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -68,14 +68,14 @@ test('does not charge a saved card that was declined under version 0.1.0 when a 
   const paymentMethod = shop.stripe.saveCard(card as never, 'cus_1')
   const answer = await settled(shop.payments.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod }))
   expect(answer).toMatchObject({ status: 'declined' })
-  await pass(3 * 86_400_000)
+  await advanceTime(3 * 86_400_000)
   decline = undefined
   // Version 0.1.0 leaves the card in the body, and a page's unfinished try leaves its lease.
   const entry = (await entryOf(shop))!
   const request = { ...entry.request, body: `${entry.request.body}&payment_method=${paymentMethod}` }
   const claim = { owner: 'old#1', untilMs: Date.now() + 70_000 }
   expect(await shop.journal.replace({ ...entry, version: entry.version + 1, request, claim })).toBe(true)
-  await pass(120_000)
+  await advanceTime(120_000)
   await settled(shop.payments.resume())
   expect(shop.stripe.ledger.charges).toEqual([])
 })

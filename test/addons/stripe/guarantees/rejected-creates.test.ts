@@ -1,7 +1,7 @@
 /** Stripe may store nothing under the key of a create that it has rejected, so that key does not reveal later ones. */
 import { loseRequest, loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { HostedShop, PACK, TWO_PACKS } from '../checkout/hosted-shop.ts'
 import { chairs } from '../shop.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
@@ -34,7 +34,7 @@ async function setUp(storesRefusedCreates = false) {
   setOrder()
   const backup = await backUp(shop.journal)
   const restoreBackup = async (waitMs = HOUR_MS): Promise<void> => {
-    await pass(waitMs)
+    await advanceTime(waitMs)
     shop.paid.length = 0
     shop.replaceJournal(await restore(backup))
   }
@@ -98,7 +98,7 @@ test('creates nothing at Stripe for an hourly job with a removed card', async ()
   shop.stripe.detachCard(removed)
   for (let hour = 0; hour < 5; hour += 1) {
     expect(await runJob(shop.shop, removed)).toEqual({ status: 'declined', code: 'new-card-needed' })
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
   }
   expect(listIntents(shop.shop)).toEqual([])
 })

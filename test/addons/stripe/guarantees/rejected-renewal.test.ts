@@ -5,7 +5,7 @@ import type { Order, StripePayments } from 'billonce/stripe'
 import { savedFailure } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { hasReleases } from '../../../support/releases.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
 import { backUp, restore } from '../simulation/database.ts'
 import { loadPayments } from '../simulation/releases.ts'
@@ -60,7 +60,7 @@ test.for([
   const { shop, card, getRevision, expectPaidOnce } = await setUp(fault)
 
   for (let run = 0; run < 288; run += 1) {
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     expect(await runJob(shop, card)).toMatchObject({ status })
   }
   expect(await getRevision()).toBe(64)
@@ -82,7 +82,7 @@ test('uses each key for a minute longer than the one before', async () => {
   for (let minute = 0; minute < 7; minute += 1) {
     await runJob(shop, card)
     revisions.push(await getRevision())
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
   }
   expect(revisions).toEqual([13, 14, 14, 15, 15, 15, 16])
 })
@@ -151,7 +151,7 @@ test.for([
   const worker = shop.newBackend({ onFailed })
   shop.stripe.faults.clear()
   shop.stripe.faults.add(fault)
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   await settled(worker.resume())
   expect(await getRevision()).toBe(20)
 
@@ -163,7 +163,7 @@ test.for([
 
 test('a run under an old key raises no alert while it is in flight', async () => {
   const { shop, card, getRevision } = await setUp()
-  await pass(50_000)
+  await advanceTime(50_000)
   await runDyingJob(shop, card, 'before create')
 
   expect(await getRevision()).toBe(13)
@@ -175,7 +175,7 @@ test('restore reports a debit that has failed under a key which the backup has a
   const [backup, since] = [await backUp(shop.journal), new Date()]
   shop.stripe.faults.clear()
   expect(await runJob(shop, card)).toMatchObject({ status: 'processing' })
-  await pass(3 * DAY_MS)
+  await advanceTime(3 * DAY_MS)
   shop.stripe.settle(lastIntent(shop), 'failed')
 
   const journal = await restore(backup)

@@ -1,7 +1,7 @@
 /** `resume()` always checks the orders that can still change, and spends little on those that were declined long ago. */
 import { loseRequest } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import {
@@ -24,7 +24,7 @@ virtualTime()
 async function addOldDeclines(shop: Shop, count: number): Promise<void> {
   for (let index = 0; index < count; index += 1)
     await shop.payments.charge(`old-${index}`, { ...chairs, createdAt: new Date(), paymentMethod: DECLINED })
-  await pass(8 * DAY_MS)
+  await advanceTime(8 * DAY_MS)
 }
 
 /** Runs `resume()` in a new process, and returns the paths of its requests. */
@@ -82,7 +82,7 @@ test.each(Object.entries(UNFINISHED))(
     const finish = await begin(shop)
     for (let index = 0; index < 60; index += 1)
       await shop.payments.charge(`later-${index}`, { ...chairs, paymentMethod: DECLINED })
-    await pass(8 * DAY_MS)
+    await advanceTime(8 * DAY_MS)
     finish()
     await resume(shop)
     expect(shop.told).toEqual([ID])
@@ -115,7 +115,7 @@ test(
       const paths = await resume(shop)
       expect(paths.length).toBeLessThanOrEqual(50)
       for (const path of paths) fetched.add(path)
-      await pass(HOUR_MS)
+      await advanceTime(HOUR_MS)
     }
     expect(fetched.size).toBe(120)
   },
@@ -126,7 +126,7 @@ test('start() sends at most 50 requests for old declined orders at startup', { t
   await addOldDeclines(shop, 120)
   const before = shop.stripe.ledger.requests.length
   shop.payments.start()
-  await pass(30_000)
+  await advanceTime(30_000)
   expect(shop.stripe.ledger.requests.length - before).toBeLessThanOrEqual(50)
   await shop.payments.close()
 })

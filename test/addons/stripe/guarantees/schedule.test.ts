@@ -4,7 +4,7 @@ import type { PaymentsResumeSummary, StripePayments, StripePaymentsOptions } fro
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { PACK, PLAN } from '../checkout/hosted-shop.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
@@ -218,7 +218,7 @@ describe('cost', { tags: 'full' }, () => {
       await postCharge(shop, DECLINED)
       const workers = Array.from({ length: processes }, () => shop.newBackend())
       for (const worker of workers) worker.start()
-      await pass(3 * HOUR_MS)
+      await advanceTime(3 * HOUR_MS)
       await Promise.all(workers.map(async (worker) => await worker.close()))
       return countRequests(shop, 'retrieve')
     }
@@ -306,7 +306,7 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
       // A paid session takes two requests: the session, and its PaymentIntent.
       shop.stripe.paySession(await openSession(shop))
       for (let run = 0; run < runs && shop.told.length === 0; run += 1) {
-        await pass(MINUTE_MS)
+        await advanceTime(MINUTE_MS)
         await runUntilKilled(shop, maxRequests, resume)
       }
       expect(shop.told).toEqual([ID])
@@ -323,7 +323,7 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
     )
     // The second run begins a day after the first, which must not count as a day of failures.
     for (const waitMs of [25 * HOUR_MS, DAY_MS, ...Array<number>(30).fill(5 * MINUTE_MS)]) {
-      await pass(waitMs)
+      await advanceTime(waitMs)
       await runUntilKilled(shop, 7, resume)
     }
     expect(expired).toEqual([ID])
@@ -332,9 +332,9 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
   test('finishes an abandoned charge before any poll', async () => {
     const shop = openOldShop()
     await abandonSessions(shop, 30)
-    await pass(HOUR_MS)
+    await advanceTime(HOUR_MS)
     await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
-    await pass(5 * MINUTE_MS)
+    await advanceTime(5 * MINUTE_MS)
     await runUntilKilled(shop, 4, resume)
     expect(shop.told).toEqual([ID])
   })
@@ -348,7 +348,7 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
     )
     shop.stripe.paySession(await openSession(shop))
     for (let run = 0; run < 20 && shop.told.length === 0; run += 1) {
-      await pass(5 * MINUTE_MS)
+      await advanceTime(5 * MINUTE_MS)
       await runUntilKilled(shop, 10, resume)
     }
     expect(shop.told).toEqual([ID])
@@ -375,7 +375,7 @@ describe('callbacks', () => {
     shop.orders.set(ID, { amount: 5000, currency: 'mxn', createdAt: Date.now() })
     // A declined card whose caller has died leaves `onFailed` due, and the customer then takes a voucher.
     await runDyingJob(shop, saveCard(shop, DECLINED), 'after confirm')
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     await postCharge(shop, { type: 'oxxo' })
     await runCron(shop, 6 * HOUR_MS, 5 * MINUTE_MS)
     expect(await runCron(shop, 6 * HOUR_MS, 5 * MINUTE_MS)).toBeLessThanOrEqual(18)
@@ -410,9 +410,9 @@ describe('the time limit and the signal', () => {
       expect(first).toMatchObject({ failed: 0, remaining: 40 - first.checked, isComplete: false })
       expect(shop.told.length).toBeGreaterThanOrEqual(first.checked)
       expect(first.checked).toBeGreaterThan(0)
-      await pass(1000)
+      await advanceTime(1000)
       const sent = shop.stripe.ledger.requests.length
-      await pass(10_000)
+      await advanceTime(10_000)
       expect(shop.stripe.ledger.requests).toHaveLength(sent)
       expect(await settled(shop.newBackend().resume({ dueOnly: true }))).toMatchObject({
         remaining: 0,
@@ -436,7 +436,7 @@ describe('the time limit and the signal', () => {
       const payments = shop.newBackend({ fetch })
       await settled(payments.resume({ dueOnly: true, timeLimitMs: 8000 }))
       void payments.close()
-      await pass(5 * MINUTE_MS)
+      await advanceTime(5 * MINUTE_MS)
     }
     expect(shop.told).toEqual([ID])
   })
@@ -454,9 +454,9 @@ describe('the time limit and the signal', () => {
     const controller = new AbortController()
     let summary: PaymentsResumeSummary | undefined
     void shop.payments.resume({ signal: controller.signal }).then((result) => (summary = result))
-    await pass(500)
+    await advanceTime(500)
     controller.abort()
-    await pass(0)
+    await advanceTime(0)
     expect(summary).toEqual({ checked: 0, failed: 0, remaining: 40, isComplete: false })
     expect(await shop.payments.resume({ signal: controller.signal })).toMatchObject({ checked: 0, isComplete: false })
   })
@@ -486,7 +486,7 @@ describe('a 429', () => {
       vi.advanceTimersByTime(100)
       shop.stripe.paySession(await openSession(shop, `order-${index}`))
     }
-    await pass(MINUTE_MS)
+    await advanceTime(MINUTE_MS)
     const summary = await settled(shop.payments.resume({ dueOnly: true }))
     expect(summary).toEqual({ checked: 120, failed: 0, remaining: 0, isComplete: true })
     expect(shop.told).toHaveLength(120)
@@ -507,7 +507,7 @@ test('a poll that fails is repeated soon, and backs off during a long outage', a
   const shop = openOldShop()
   await postCharge(shop, DEBIT)
   await runCron(shop, 8 * DAY_MS, DAY_MS)
-  await pass(3 * DAY_MS)
+  await advanceTime(3 * DAY_MS)
   shop.stripe.faults.add(status(503))
   const failures: number[] = []
   for (let minute = 0; minute < 10; minute += 1)
@@ -523,7 +523,7 @@ test('a poll that fails is repeated soon, and backs off during a long outage', a
 test('an order that changes during a poll does not keep the long wait of that poll', async () => {
   const shop = openOldShop()
   await postCharge(shop, DEBIT)
-  await pass(8 * DAY_MS)
+  await advanceTime(8 * DAY_MS)
   let isChanged = false
   const fetch: typeof globalThis.fetch = async (input, init) => {
     const response = await shop.stripe.fetch(input, init)

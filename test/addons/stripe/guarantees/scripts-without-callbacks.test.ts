@@ -1,7 +1,7 @@
 /** A process without a callback, such as a support script, leaves that callback to the shop's server. */
 import type { StripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import {
@@ -32,7 +32,7 @@ test.each<[string, (script: StripePayments, shop: Shop) => Promise<unknown>]>([
 ])('runs onPaid once after a script without callbacks saw the payment through %s', async (_, run) => {
   const shop = openShop()
   await postCharge(shop, THREE_D_SECURE)
-  await pass(2 * MINUTE_MS)
+  await advanceTime(2 * MINUTE_MS)
   shop.stripe.answerCheck(lastIntent(shop), 'yes')
   const script = shop.newBackend(NO_CALLBACKS)
   await run(script, shop)

@@ -1,7 +1,7 @@
 /** A `cancel` that cannot reach Stripe still stops the payment attempts that are pending. */
 import { describe, expect, test } from 'vitest'
 import { hasReleases } from '../../../support/releases.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
 import { loadPayments } from '../simulation/releases.ts'
@@ -53,7 +53,7 @@ async function runDyingCancel(shop: Shop): Promise<void> {
   })
 
   dying.cancel(ID).catch(() => {})
-  await pass(100)
+  await advanceTime(100)
   expect(isDead).toBe(true)
 }
 
@@ -108,7 +108,7 @@ describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s'
 
     const { payments, exit } = startSlowProcess(shop)
     payments.cancel(ID).catch(() => {})
-    if (earlierMs > 0) await pass(earlierMs)
+    if (earlierMs > 0) await advanceTime(earlierMs)
     await exit()
 
     endOutage()
@@ -131,7 +131,7 @@ describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s'
   test('stops a charge that another process is still retrying', async () => {
     const { shop, card, endOutage } = openShopWithOutage(begins)
     const running = shop.payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: card })
-    await pass(2000)
+    await advanceTime(2000)
     await runDyingCancel(shop)
 
     endOutage()
@@ -160,7 +160,7 @@ describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s'
     await cancelInOutage(shop)
 
     endOutage()
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
     const old = createOld?.({
       scope: 'shop/test',
       secretKey: 'sk_test_1',
@@ -182,7 +182,7 @@ test('close() waits for the cancel of a charge that is still being stored', asyn
   const { payments, exit } = startSlowProcess(shop)
   await settled(payments.find(ID))
   payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) }).catch(() => {})
-  await pass(100)
+  await advanceTime(100)
 
   payments.cancel(ID).catch(() => {})
   await exit()

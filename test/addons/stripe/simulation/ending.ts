@@ -6,7 +6,7 @@ import { findAlerts } from 'billonce/admin'
 import type { Alert } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import { vi } from 'vitest'
-import { pass, settled } from '../../../support/world.ts'
+import { advanceTime, settled } from '../../../support/world.ts'
 import { OTHER_ORDER } from './invariants.ts'
 import type { Process } from './process.ts'
 import { deliver, replay, resume, settleDebits, STEPS } from './steps.ts'
@@ -41,7 +41,7 @@ export async function recover(world: World): Promise<Map<string, string>> {
     if (!worker) return await runCron(world, waitMs)
     // Skip the idle minutes, each of which would be a run.
     vi.setSystemTime(Date.now() + waitMs)
-    await pass(2 * MINUTE_MS)
+    await advanceTime(2 * MINUTE_MS)
   }
 
   for (const waitMs of [2 * MINUTE_MS, 2 * MINUTE_MS, 2 * HOUR_MS]) await workAfter(waitMs)
@@ -74,7 +74,7 @@ async function runCron(world: World, waitMs: number): Promise<void> {
   // Limit: the search for an order of a lost journal cannot be split, so it needs one run that is long enough.
   const ending = world.trace.losses.length > 0 && world.setup.ending !== 'plain' ? 'whole' : world.setup.ending
   for (let run = 0; run < MAX_RUNS; run += 1) {
-    await pass(run === 0 ? waitMs : MINUTE_MS)
+    await advanceTime(run === 0 ? waitMs : MINUTE_MS)
     const process = world.boot('worker', 'current')
     if (ending === 'killed') process.requestsLeft = MAX_RUN_REQUESTS
     const timeLimitMs = ending === 'limited' ? TIME_LIMIT_MS : undefined

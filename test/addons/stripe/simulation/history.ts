@@ -2,7 +2,7 @@
 import { vi } from 'vitest'
 import { HistoryTracker } from '../../../support/replay.ts'
 import { seeded } from '../../../support/seeded.ts'
-import { pass, restartVirtualTime, settled } from '../../../support/world.ts'
+import { advanceTime, restartVirtualTime, settled } from '../../../support/world.ts'
 import { recover } from './ending.ts'
 import { createRandomFaults } from './faults.ts'
 import { INVARIANTS, KEPT_WITHOUT_RESTORE } from './invariants.ts'
@@ -216,7 +216,7 @@ export async function play({ seed, setup, steps }: History, versions: Versions):
     world.random = seeded(step.seed)
     const overlapsNext = world.random() < 0.25
     await STEPS[step.kind](world)
-    await (overlapsNext ? pass(world.random() * 500) : settled(Promise.all(world.running)))
+    await (overlapsNext ? advanceTime(world.random() * 500) : settled(Promise.all(world.running)))
   }
   world.random = seeded(seed)
   const unfinished = await recover(world)

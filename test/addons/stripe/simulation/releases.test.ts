@@ -7,7 +7,7 @@ import { beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { countHistories, SEED } from '../../../support/length.ts'
 import { ALL_RELEASES, hasReleases, PREVIOUS_RELEASE } from '../../../support/releases.ts'
 import type { Release } from '../../../support/releases.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DECLINED, ID, postCharge, runCron, runJob, saveCard, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
@@ -74,7 +74,7 @@ test('does not resend an unanswered refund from the earlier release 0.2.0 after 
   await postCharge(shop, VISA)
   expect(await settled(openRelease('0.2.0', shop).refund(ID, refund))).toEqual({ status: 'checking' })
   shop.stripe.faults.clear()
-  await pass(DAY_MS)
+  await advanceTime(DAY_MS)
   await runCron(shop)
   expect(await settled(shop.payments.refund(ID, refund))).toEqual({ status: 'checking' })
   expect(shop.stripe.ledger.refunds).toEqual([])

@@ -13,7 +13,7 @@ import { expect, test } from 'vitest'
 import { checksCoverage, countHistories } from '../../../support/length.ts'
 import { forEachSeed } from '../../../support/replay.ts'
 import { seeded } from '../../../support/seeded.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, DECLINED, HOUR_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from './database.ts'
 import type { Backup } from './database.ts'
@@ -180,7 +180,7 @@ const STEPS: Record<string, [weight: number, run: (saas: Saas) => unknown]> = {
     },
   ],
   cron: [1, (saas) => saas.running.push(saas.boot().payments.resume({ dueOnly: true }))],
-  'time passes': [3, (saas) => pass(saas.pick([HOUR_MS, 2 * DAY_MS, 40 * DAY_MS]))],
+  'time passes': [3, (saas) => advanceTime(saas.pick([HOUR_MS, 2 * DAY_MS, 40 * DAY_MS]))],
   prune: [
     1,
     async ({ journal, stripe: { fetch } }) => {
@@ -216,7 +216,7 @@ async function simulate(seed: number): Promise<Saas> {
     saas.log.push(name)
     await run(saas)
     // Mostly let the calls finish. Otherwise the next step falls into them.
-    await (saas.random() < 0.6 ? saas.drain() : pass(saas.random() * 2000))
+    await (saas.random() < 0.6 ? saas.drain() : advanceTime(saas.random() * 2000))
     saas.check()
   }
 
@@ -225,7 +225,7 @@ async function simulate(seed: number): Promise<Saas> {
   await saas.drain()
   saas.finishPayments('succeeded')
   // An order gets ten sessions a day.
-  await pass(DAY_MS + HOUR_MS)
+  await advanceTime(DAY_MS + HOUR_MS)
   const answer = await settled(saas.click())
   await settled(saas.boot().payments.resume())
   const [live] = saas.live

@@ -3,7 +3,7 @@ import { createBillingClient } from 'billonce'
 import { prune } from 'billonce/admin'
 import type { PaymentsResumeOptions } from 'billonce/stripe'
 import type { Card, SessionInput, StripeEvent } from 'billonce/testing/stripe'
-import { pass, quiet, settled } from '../../../support/world.ts'
+import { advanceTime, flushPending, settled } from '../../../support/world.ts'
 import { backUp, createJournal, restore } from './database.ts'
 import { createOutages, createRandomFaults, createRefundOutage, createRejection } from './faults.ts'
 import { KEY_WINDOW_MS } from './invariants.ts'
@@ -53,7 +53,7 @@ export const STEPS = {
     checkOut(world, pickProcess(world))
     await settled(Promise.all(world.running))
     payOnHostedPage(world, THREE_D_SECURE)
-    await pass(1.05 * DAY_MS)
+    await advanceTime(1.05 * DAY_MS)
   },
   /** A payment on the hosted page whose result comes later. */
   slowHosted(world) {
@@ -97,7 +97,7 @@ export const STEPS = {
     const process = world.boot('worker')
     world.trace.note(`${process.name}: start`)
     process.payments.start()
-    await pass(world.random() * 300_000)
+    await advanceTime(world.random() * 300_000)
     world.trace.note(`${process.name} is killed`)
     process.kill()
     void process.payments.close()
@@ -134,22 +134,22 @@ export const STEPS = {
   },
   unsubscribe: cancelSubscriptions,
   async year(world) {
-    if (world.setup.hasCreatedAt) await pass(365 * DAY_MS)
+    if (world.setup.hasCreatedAt) await advanceTime(365 * DAY_MS)
   },
   price(world) {
     world.order = { ...world.order, amount: world.order.amount === 5000 ? 6000 : 5000 }
     world.trace.note(`the price is ${world.order.amount}`)
   },
-  minutes: async (world) => await pass(world.random() * 180_000),
+  minutes: async (world) => await advanceTime(world.random() * 180_000),
   async days(world) {
     const ms = world.pick([0.1, 0.97, 1.05, 1.05, 2, 8]) * DAY_MS
     if (!world.setup.hasCreatedAt && Date.now() + ms - world.startMs >= MAX_AGE_WITHOUT_CREATED_AT_MS) return
-    await pass(TRAFFIC_DELAY_MS)
+    await advanceTime(TRAFFIC_DELAY_MS)
     if (world.setup.isBusy) {
       noteTraffic(world, `other customers pay ${TRAFFIC_PAGES} pages of sessions`)
       world.stripe.addTraffic({ paid: TRAFFIC_PAGES, account: world.setup.account })
     }
-    await pass(ms - TRAFFIC_DELAY_MS)
+    await advanceTime(ms - TRAFFIC_DELAY_MS)
   },
   outage(world) {
     const outages = Object.entries(createOutages(world))
@@ -343,7 +343,7 @@ export async function deliver(world: World, process: Process, event: StripeEvent
   const before = countSteps()
   const call = world.call(process, 'webhook', subject, async () => await ask(process, request))
   // The signature is checked on another thread. Virtual time waits for it, or the seed would not repeat the history.
-  while (call.status === 'running' && countSteps() === before) await quiet()
+  while (call.status === 'running' && countSteps() === before) await flushPending()
 }
 
 export function settleDebits(world: World): void {
@@ -375,10 +375,10 @@ export async function createOldIntent(world: World, card: string): Promise<void>
 
 async function replaceJournal(world: World, backup: World['backup']): Promise<void> {
   world.killAll()
-  await quiet()
+  await flushPending()
   const tick = world.trace.note(backup ? 'the backup is restored' : 'the journal is lost')
   world.trace.losses.push({ fromTick: backup?.tick ?? 0, tick })
-  await pass(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
+  await advanceTime(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
   // Remembered, because the next journal no longer shows it.
   const isUnstored = await hasUnstoredFirstKey(world)
   world.trace.hadUnstoredFirstKey ||= isUnstored

@@ -1,6 +1,6 @@
 /** Other customers of the same Stripe account. */
 import type { Stripe } from 'billonce/testing/stripe'
-import { quiet } from '../../../support/world.ts'
+import { flushPending } from '../../../support/world.ts'
 
 /** The header of a request that stands for Stripe's own work, or for another shop process. No fault hits it. */
 export const INTERNAL = 'x-inside-stripe'
@@ -18,7 +18,7 @@ export async function postToStripe(stripe: Stripe, path: string, body: string, a
 /** Creates more sessions than fit on one page of Stripe's list. */
 export async function addTraffic(stripe: Stripe, account?: string): Promise<void> {
   stripe.addTraffic({ open: 101, account })
-  await quiet()
+  await flushPending()
 }
 
 export function isTraffic(object: { readonly metadata?: unknown }): boolean {

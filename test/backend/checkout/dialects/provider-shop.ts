@@ -11,7 +11,7 @@ import {
   FakeSquare,
 } from '../../../support/providers/index.ts'
 import type { FakeProvider } from '../../../support/providers/index.ts'
-import { pass } from '../../../support/world.ts'
+import { advanceTime } from '../../../support/world.ts'
 import { CHARGES_URL, openShop, ORDER } from '../shop.ts'
 
 export type DialectOptions = Parameters<typeof mollie>[0]
@@ -70,7 +70,7 @@ export function openShopAt<N extends Name>(name: N, options: ShopOptions = {}) {
     shop.pay(paymentMethod, { key, operationId: id, amount: order.amount, currency: order.currency })
   /** Waits first, because the routes reuse a look-up for three seconds. */
   const ask = async (afterMs = 4000) => {
-    await pass(afterMs)
+    await advanceTime(afterMs)
     return await shop.send(new Request(`${CHARGES_URL}/-?id=${encodeURIComponent(id)}`))
   }
   return {

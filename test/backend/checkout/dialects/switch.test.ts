@@ -5,7 +5,7 @@ import { beforeAll, describe, expect, test } from 'vitest'
 import { loseRequest, loseResponse } from '../../../support/providers/index.ts'
 import type { Fault } from '../../../support/providers/index.ts'
 import { hasReleases, loadRelease } from '../../../support/releases.ts'
-import { pass, settled, virtualTime } from '../../../support/world.ts'
+import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { createTry, summarize } from '../shop.ts'
 import { openShopAt, SETUPS } from './provider-shop.ts'
 import type { Name } from './provider-shop.ts'
@@ -57,7 +57,7 @@ describe.skipIf(!hasReleases())('from the recipe of 0.9.0', () => {
       const shop = await switchAfter(name, token, fault)
       shop.provider.pay()
       shop.billing.start()
-      await pass(600_000)
+      await advanceTime(600_000)
       expectOneShipment(shop)
       expect(await shop.listAlerts()).toEqual([])
     })
@@ -68,7 +68,7 @@ describe.skipIf(!hasReleases())('from the recipe of 0.9.0', () => {
     ])('a click after a lost %s finishes the first payment', async (_what, fault) => {
       const shop = await switchAfter(name, 'ok', fault)
       expect(shop.before).toBe('503 checking')
-      await pass(120_000)
+      await advanceTime(120_000)
       await shop.pay(nextToken, 'click-2')
       expect(await shop.ask()).toBe('200 succeeded 5000')
       expect(shop.provider.payments).toHaveLength(1)
