@@ -19,6 +19,7 @@ const ofType = <T extends BillingEvent['type']>(events: readonly BillingEvent[],
 describe('ageMs and headroomMs (time until the key expires)', () => {
   test("reports the entry's age and the time until its key expires", async () => {
     const { billing, events } = setUp({ fakeApi: { faults: [loseResponse()] }, client: { retry: { maxAttempts: 1 } } })
+
     await settled(billing.charge(coffee, order))
     const [{ windowEndsAtMs, namedAtMs } = { windowEndsAtMs: 0, namedAtMs: 0 }] = await listAllEntries(billing)
     await advanceTime(3_600_000)
@@ -51,6 +52,7 @@ describe('ageMs and headroomMs (time until the key expires)', () => {
 describe('calls that send no request', () => {
   test('emits conflict with field names but no values', async () => {
     const { billing, events } = setUp()
+
     const { key } = await settled(billing.charge(coffee, order))
     await expect(settled(billing.charge({ ...coffee, amount: 9999, customer: 'cus_2' }, order))).rejects.toMatchObject({
       code: 'ERR_OPERATION_CONFLICT',
@@ -90,6 +92,7 @@ describe('calls that send no request', () => {
 describe('state events', () => {
   test('includes the reason for a rejected or accepted entry', async () => {
     const { billing, events } = setUp()
+
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'order-2' }))
     expect(
@@ -116,6 +119,7 @@ describe('state events', () => {
 describe('start and end events', () => {
   test('ends every attempt and every delivery exactly once, in order', async () => {
     const events: (BillingEvent & { process: string })[] = []
+
     await runEventScenario((billing, process) => billing.subscribe((event) => events.push({ ...event, process })))
     const open = new Map<string, number>()
     const under = new Map<string, Set<number>>()
@@ -146,6 +150,7 @@ describe('start and end events', () => {
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
     isFailing = true
+
     await settled(billing.charge(coffee, order))
     await settled(billing.charge(coffee, { operationId: 'order-2' }).catch(() => {}))
     expect(ofType(events, 'attempt-ended')).toMatchObject([
@@ -173,6 +178,7 @@ describe('start and end events', () => {
     const billing = world.anotherClient({ journal, retry: { attemptTimeoutMs: 1000 } })
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
+
     await settled(billing.charge(coffee, { ...order, deadlineMs: 600_000 }))
     expect(ofType(events, 'attempt-ended')[0]).toMatchObject({ attempt: 1, result: 'not-sent' })
     expect(ofType(events, 'delivery-ended')).toHaveLength(1)

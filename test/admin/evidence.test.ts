@@ -135,6 +135,7 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
     const world = await inStateOf(state)
     const { billing, fakeApi, anotherClient } = world
     const { length } = fakeApi.ledger.requests
+
     if (result.startsWith('refused')) {
       const before = await stored(world)
       expect(`refused: ${(await refusalOf(recordEvidence(billing, ref, evidence))).reason}`).toBe(result)
@@ -156,9 +157,11 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
 
   test('puts the receipt or a not-applied rejection into the outcome', async () => {
     const one = await inStateOf('unknown')
+
     expect(await settled(recordEvidence(one.billing, ref, webhook))).toMatchObject({
       receipt: { id: 'ch_000001', amount: 450, reply: receipt },
     })
+
     const other = await inStateOf('unknown')
     const evidence = {
       source: 'look-up',
@@ -174,6 +177,7 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
 
   test('stores who decided and why, but omits both from events', async () => {
     const world = await inStateOf('unknown')
+
     await settled(recordEvidence(world.billing, ref, nothing))
     await settled(recordEvidence(world.billing, ref, notApplied))
     const atMs = Date.now()
@@ -181,6 +185,7 @@ describe('recordEvidence(), which reports an outcome learned elsewhere, in each 
       { atMs, source: 'look-up', found: 'nothing', by: null, why: null, receiptId: null },
       { atMs, source: 'decision', found: 'not-applied', by: decision.by, why: decision.why, receiptId: null },
     ])
+
     const told = world.events.slice(-3)
     expect(told).toMatchObject([
       { type: 'evidence', source: 'look-up', found: 'nothing' },
@@ -269,18 +274,22 @@ describe('recording "not-applied" while a request may still reach the server', (
 
   test.each(forms)('rejects %s soon after the last attempt, and says how long to wait', async (_form, evidence) => {
     const { billing } = await charged({ client: oneAttempt, fakeApi: { faults: [loseResponse()] } }, 0)
+
     const error = await refusalOf(recordEvidence(billing, ref, evidence))
     expect(error.reason).toBe('too-soon')
     expect(error.retryAfterMs).toBeGreaterThan(100_000)
     expect(error.retryAfterMs).toBeLessThanOrEqual(120_000)
+
     await advanceTime((error.retryAfterMs ?? 0) - 1)
     expect((await refusalOf(recordEvidence(billing, ref, evidence))).reason).toBe('too-soon')
+
     await advanceTime(1)
     expect(await settled(recordEvidence(billing, ref, evidence))).toMatchObject({ status: 'rejected' })
   })
 
   test.each(forms)('treats %s with a future timestamp as made now', async (_form, evidence) => {
     const { billing, fakeApi } = await charged({ client: oneAttempt, fakeApi: { faults: [loseResponse()] } }, 0)
+
     await advanceTime(100_000)
     for (const aheadMs of [30_000, HOUR_MS]) {
       const dated = { ...evidence, atMs: Date.now() + aheadMs }
@@ -498,6 +507,7 @@ test('recordEvidence() throws NotFoundError for a wrong operation ID, key, revis
 
 test('recordEvidence(), reconcile() and prune() throw after close()', async () => {
   const { billing } = await inStateOf('unknown')
+
   await settled(billing.close())
   for (const asked of [
     recordEvidence(billing, ref, webhook),
@@ -547,6 +557,7 @@ describe('a response that arrives after recordEvidence()', () => {
 
   test('records a contradiction if the response has a different receipt', async () => {
     const { world, outcome, events } = await lateAfter({ ...webhook, receipt: { ...receipt, id: 'ch_7' } })
+
     expect(outcome).toMatchObject({
       reason: 'contradicted',
       settled: { receipt: { id: 'ch_7' } },
@@ -558,11 +569,13 @@ describe('a response that arrives after recordEvidence()', () => {
 
   test('records a contradiction if the response disagrees with the recorded result', async () => {
     const declined = await lateAfter(webhook, { paymentMethods: { pm_card: { declined: 'card_declined' } } })
+
     expect(declined.outcome).toMatchObject({
       reason: 'contradicted',
       settled: { state: 'succeeded' },
       contradiction: { word: 'refused', rejection: { code: 'card_declined' } },
     })
+
     const { outcome } = await lateAfter(notApplied)
     expect(outcome).toMatchObject({
       reason: 'contradicted',
@@ -588,7 +601,9 @@ describe('contradictions', () => {
 
   test('reports unknown and blocks new revisions when a webhook contradicts a decline', async () => {
     const { billing, anotherClient, fakeApi, events } = await contradicted()
+
     expect(events).toContainEqual(expect.objectContaining({ type: 'contradiction', attempt: null }))
+
     const { length } = fakeApi.ledger.requests
     for (const client of [billing, anotherClient()] satisfies BillingClient[]) {
       const answers = [
@@ -626,6 +641,7 @@ describe('contradictions', () => {
 
   test('does not resolve a contradiction with lookups or webhooks', async () => {
     const world = await contradicted()
+
     const before = await world.billing.find(ref)
     for (const said of [
       webhook,
@@ -667,16 +683,20 @@ describe('contradictions', () => {
 describe('recordEvidence() for a charge that is still processing', () => {
   test('marks the charge as succeeded, or as rejected so that another card can be tried', async () => {
     const one = await inStateOf('accepted')
+
     expect(await settled(recordEvidence(one.billing, ref, webhook))).toMatchObject({ status: 'succeeded' })
+
     const other = await inStateOf('accepted')
     await expect(settled(other.billing.charge(coffee, second))).rejects.toMatchObject({
       reason: 'earlier-revision-open',
     })
+
     const failed = { source: 'webhook', found: 'not-applied', code: 'authentication_failed' } as const
     expect(await settled(recordEvidence(other.billing, ref, failed))).toMatchObject({
       status: 'rejected',
       rejection: { kind: 'not-applied', code: 'authentication_failed' },
     })
+
     const again = await settled(other.billing.charge({ ...coffee, paymentMethod: 'pm_2' }, second))
     expect(again).toMatchObject({ status: 'succeeded', revision: 2 })
   })
@@ -717,6 +737,7 @@ test('keeps evidence and contradictions across restarts', async () => {
       await journal.close()
     }
   }
+
   try {
     expect(await inProcess((billing) => billing.charge(coffee, order))).toMatchObject({ reason: 'recorded-failure' })
     expect(await inProcess((billing) => recordEvidence(billing, ref, applied))).toMatchObject({ status: 'succeeded' })
@@ -749,6 +770,7 @@ describe('concurrent recordEvidence() calls', () => {
 
   test('stores two opposite results as a contradiction', async () => {
     const world = await inStateOf('unknown')
+
     await settled(
       Promise.all([
         recordEvidence(world.billing, ref, webhook),
@@ -784,11 +806,13 @@ describe('concurrent recordEvidence() calls', () => {
       return await run()
     })
     const client = world.anotherClient({ journal })
+
     await expect(settled(recordEvidence(client, ref, webhook))).rejects.toMatchObject({
       code: 'ERR_JOURNAL_UNAVAILABLE',
       sentByThisCall: false,
     })
     expect(await world.billing.find(ref)).toMatchObject({ status: 'unknown' })
+
     isBroken = false
     expect(await settled(recordEvidence(client, ref, webhook))).toMatchObject({ status: 'succeeded' })
   })
@@ -799,6 +823,7 @@ test('rejects a delayed "not-applied" webhook that predates the last attempt', a
     client: oneAttempt,
     fakeApi: { faults: [loseResponse({ attempt: 1 }), loseResponse({ attempt: 2 })] },
   })
+
   await settled(billing.charge(coffee, order))
   const saidAtMs = Date.now()
   await advanceTime(HOUR_MS)

@@ -12,6 +12,7 @@ const nothing = { pending: 0, sending: 0, accepted: 0, unknown: 0 }
 
 test('counts open entries by state, with the oldest time and the total of other scopes', async () => {
   const { billing, anotherClient, fakeApi } = setUp({ client: { retry: { maxAttempts: 1 } } })
+
   expect(await journalHealth(billing)).toEqual({
     durable: false,
     ...nobodyToAsk,
@@ -20,6 +21,7 @@ test('counts open entries by state, with the oldest time and the total of other 
     oldestOpenAtMs: null,
     openElsewhere: 0,
   })
+
   await settled(billing.charge(coffee, { operationId: 'done' }))
   const sinceMs = Date.now()
   fakeApi.faults.add(loseResponse({ times: 1 }))
@@ -44,6 +46,7 @@ test('reports an unreadable journal and emits storage-fault instead of throwing'
     method === 'countOpen' ? Promise.reject(new JournalUnavailableError('No.', { fault: 'full' })) : run(),
   )
   const { billing, events } = setUp({ journal })
+
   expect(await journalHealth(billing)).toEqual({
     durable: false,
     ...nobodyToAsk,
@@ -56,9 +59,12 @@ test('reports an unreadable journal and emits storage-fault instead of throwing'
 test("includes the store's storage report, and tolerates one that throws", async () => {
   const storage = { persistence: 'persistent', usedBytes: 10, quotaBytes: 1000 } as const
   const asked = setUp({ journal: { ...memoryJournal(), storage: () => Promise.resolve(storage) } })
+
   expect(await journalHealth(asked.billing)).toMatchObject({ ...storage, status: 'readable' })
+
   const broken = setUp({ journal: { ...memoryJournal(), storage: () => Promise.reject(new Error('no')) } })
   expect(await journalHealth(broken.billing)).toMatchObject({ ...nobodyToAsk, status: 'readable' })
+
   const thrower = (): never => {
     throw new Error('no')
   }

@@ -214,8 +214,10 @@ test.each<readonly [name: string, alert: unknown, cause: (shop: Shop) => Promise
   ],
 ])('raises an alert that survives prune() until it is acknowledged: %s', async (_name, expected, cause) => {
   const shop = openShop({ ...withoutOnFailed, journal: createJournal(90 * DAY_MS), stripe: { cancelsDebits: false } })
+
   await cause(shop)
   expect(await summarize(shop)).toEqual([expected])
+
   await settled(prune(openAdminClient(shop), { bodiesAfterMs: 0 }))
   const alerts = await listAlerts(shop)
   expect(alerts).toMatchObject([{ operationId: ID, amount: expect.any(Number) }])
@@ -307,6 +309,7 @@ test('onPaid still runs after its alert was acknowledged', async () => {
 
 test('acknowledging an alert does not lose a payment attempt that release 0.2.0 began', async () => {
   const shop = openShop()
+
   await runDyingJob(shop, saveCard(shop, VISA), 'before confirm')
   // Version 0.2.0 stores no tries. It leaves the card in the body of the entry's second version.
   const older = openShop()
@@ -314,17 +317,20 @@ test('acknowledging an alert does not lose a payment attempt that release 0.2.0 
   await advanceTime(HOUR_MS)
   await acknowledgeAlert(older.journal, (await listAlerts(older))[0]!, note)
   expect(await summarize(older)).toEqual([])
+
   await settled(shop.newBackend({ journal: older.journal }).resume())
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
 test('acknowledging an unexpected payment clears the contradiction of its order', async () => {
   const shop = openShop()
+
   await postCharge(shop, VISA)
   const receipt = { id: 'pi_other', status: 'unexpected', reply: {} }
   const contradiction = { atMs: Date.now(), attempt: null, word: 'receipt-differs', receipt, rejection: null } as const
   await shop.journal.replace({ ...encodeRevision(decodeRevision((await entryOf(shop))!), Date.now()), contradiction })
   expect(await summarize(shop)).toEqual(['contradicted: pi_other'])
+
   await acknowledgeAlert(shop.journal, (await listAlerts(shop))[0]!, note)
   expect(await entryOf(shop)).toMatchObject({ state: 'succeeded', contradiction: null })
 })
@@ -332,9 +338,11 @@ test('acknowledging an unexpected payment clears the contradiction of its order'
 test('a pruned order still lists its amount, drops its payment details, and is not charged again', async () => {
   const shop = openShop()
   shop.orders.set(ID, { ...chairs, customer: 'cus_1' })
+
   await postCharge(shop, VISA)
   await prune(openAdminClient(shop), { bodiesAfterMs: 0 })
   expect(await listAllEntries(openAdminClient(shop))).toMatchObject([chairs])
+
   const entry = (await entryOf(shop))!
   expect(entry).toMatchObject({ receipt: { reply: {} }, request: { body: null } })
   expect(decodeRevision(entry).terms).toBeUndefined()
@@ -353,11 +361,14 @@ test('a second payment that an older version stored without a contradiction rais
 
 test('raises no alert for an abandoned Checkout page, before or after it expires', async () => {
   const hosted = new HostedShop()
+
   await hosted.open()
   await advanceTime(5 * HOUR_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
+
   await advanceTime(2 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
+
   await hosted.runCron()
   await advanceTime(30 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
@@ -365,11 +376,13 @@ test('raises no alert for an abandoned Checkout page, before or after it expires
 
 test('alerts for a paid Checkout Session that no process has checked', async () => {
   const hosted = new HostedShop()
+
   hosted.pay(await hosted.open())
   await advanceTime(4 * DAY_MS)
   expect(await settled(findAlerts(hosted.journal))).toMatchObject([
     { reason: 'undelivered', detail: 'checkout-session' },
   ])
+
   await hosted.runCron()
   hosted.expectPaidOnce(chairs.amount)
   expect(await settled(findAlerts(hosted.journal))).toEqual([])
@@ -377,6 +390,7 @@ test('alerts for a paid Checkout Session that no process has checked', async () 
 
 test('alerts for a paid Checkout Session whose onPaid keeps throwing', async () => {
   const hosted = new HostedShop()
+
   hosted.pay(await hosted.open())
   const broken = hosted.boot({ onPaid: fail })
   for (let run = 0; run < 4; run += 1) {

@@ -72,6 +72,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
         insert: (entry, seen) => journal.insert(entry, seen).then(stepIn),
         replace: (entry) => journal.replace(entry).then(stepIn),
       }
+
       await settled(retryAll(anotherClient({ journal: shared }), { reason, ...decision }))
       expect(writes).toBeGreaterThanOrEqual(nth)
       expect([fakeApi.ledger.effects.length, await findAlerts(journal)]).toEqual([1, []])

@@ -10,12 +10,15 @@ virtualTime()
 describe('prune()', () => {
   test('removes bodies and receipts after 30 days, and still deduplicates', async () => {
     const { billing, anotherClient, fakeApi, journal } = setUp()
+
     const first = await settled(billing.charge(coffee, order))
     await advanceTime(29 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
+
     await advanceTime(2 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 1, operations: 0 })
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
+
     const text = JSON.stringify((await journal.list({}, 10)).entries)
     expect(text).not.toMatch(/pm_card|cus_1|createdAt/)
     for (const again of [await settled(anotherClient().charge(coffee, order)), await anotherClient().find(ref)]) {
@@ -31,11 +34,13 @@ describe('prune()', () => {
 
   test('still detects conflicts and replays declines after pruning', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { paymentMethods: { pm_no: { declined: 'card_declined' } } } })
+
     await settled(billing.charge(coffee, order))
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_no' }, { operationId: 'order-2' }))
     await advanceTime(365 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ bodies: 2, operations: 0 })
     await expect(settled(billing.charge({ ...coffee, amount: 1 }, order))).rejects.toMatchObject({ fields: ['amount'] })
+
     const declined = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_no' }, { operationId: 'order-2' }))
     expect(declined).toMatchObject({ status: 'rejected', rejection: { kind: 'declined', code: 'card_declined' } })
     expect(await settled(billing.charge(coffee, { operationId: 'order-2', revision: 2 }))).toMatchObject({
@@ -66,19 +71,23 @@ describe('prune()', () => {
 
   test('deletes usage after 40 days, and does not resend a deleted event that is reported again', async () => {
     const { billing, anotherClient, fakeApi } = setUp()
+
     await advanceTime(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
     await settled(billing.charge(coffee, order))
     await advanceTime(39 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
+
     await advanceTime(2 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
     expect((await listAllEntries(billing)).map((view) => view.kind)).toEqual(['charge'])
+
     fakeApi.forgetKeys()
     const again = await settled(anotherClient().recordUsage(usage, event))
     expect(again).toMatchObject({ status: 'unknown', delivery: 'ended' })
     expect(fakeApi.ledger.effectsOf({ kind: 'usage' })).toHaveLength(1)
+
     // A new event is still sent normally.
     const fresh = { operationId: 'export:job-8', eventAtMs: Date.now() }
     expect(await settled(billing.recordUsage(usage, fresh))).toMatchObject({ status: 'succeeded' })
@@ -87,13 +96,16 @@ describe('prune()', () => {
   test('keeps contradicted usage until a manual decision resolves it', async () => {
     const { billing, fakeApi } = setUp()
     const jobRef = { kind: 'usage', ...job }
+
     await settled(billing.recordUsage(usage, job))
     await settled(recordEvidence(billing, jobRef, { source: 'webhook', found: 'not-applied' }))
     await advanceTime(400 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
+
     fakeApi.forgetKeys()
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ reason: 'contradicted' })
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     await settled(
       recordEvidence(billing, jobRef, {
         source: 'decision',
@@ -109,11 +121,13 @@ describe('prune()', () => {
 
   test('still deduplicates usage after 40 days with local operation IDs', async () => {
     const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
+
     await advanceTime(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
     await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toEqual({ bodies: 1, operations: 0 })
+
     fakeApi.forgetKeys()
     expect(await settled(billing.recordUsage(usage, event))).toMatchObject({ status: 'succeeded', source: 'journal' })
     expect(fakeApi.ledger.effectsOf({ kind: 'usage' })).toHaveLength(1)
@@ -121,6 +135,7 @@ describe('prune()', () => {
 
   test('keeps all revisions of an operation while one is open', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(400, { times: 1, body: { error: 'bad' } })] } })
+
     await settled(billing.recordUsage(usage, job))
     await advanceTime(41 * DAY_MS)
     fakeApi.faults.add(savedFailure(500))
@@ -128,6 +143,7 @@ describe('prune()', () => {
     const next = { ...job, revision: 2 }
     expect(await settled(billing.recordUsage(usage, next))).toMatchObject({ reason: 'recorded-failure' })
     expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
+
     await settled(recordEvidence(billing, { kind: 'usage', ...job }, { ...webhook, receipt: { id: 'us_1' } }))
     await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
@@ -136,6 +152,7 @@ describe('prune()', () => {
 
   test('applies custom retention times, and reports progress', async () => {
     const { billing } = setUp()
+
     await settled(billing.charge(coffee, order))
     await settled(billing.recordUsage(usage, job))
     await settled(billing.consumeCredits({ amount: 1 }, job))
@@ -159,6 +176,7 @@ describe('prune()', () => {
 
   test('prunes 250 entries while a charge is running', { tags: 'full' }, async () => {
     const { billing } = setUp()
+
     for (let number = 1; number <= 250; number += 1) {
       await settled(billing.charge(coffee, { operationId: `order-${number}` }))
     }

@@ -50,6 +50,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
   test('prunes expired bodies and operations once, and skips reading the others where possible', async () => {
     const { journal, seen } = made()
     const { billing, anotherClient } = setUp({ journal })
+
     for (let number = 0; number < 5; number += 1) {
       await billing.charge(coffee, { operationId: `order-${number}` })
       await billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: `export-${number}` })
@@ -57,6 +58,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
     // Nothing is due yet.
     expect(await prune(billing)).toEqual({ bodies: 0, operations: 0 })
     expect(seen.entries).toBe(0)
+
     await new Promise((resolve) => setTimeout(resolve, 5))
     const strict = anotherClient()
     const soon = { bodiesAfterMs: 1, entriesAfterMs: { usage: 1 } }
@@ -74,6 +76,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
       journal,
       client: { operationIds: 'local' },
     })
+
     await billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'reading-1' })
     await new Promise((resolve) => setTimeout(resolve, 5))
     const soon = { bodiesAfterMs: 1, entriesAfterMs: { usage: 1 } }
@@ -86,6 +89,7 @@ describe.each(Object.entries(journals))('prune() on a journal %s', (_name, open)
 
 test('accepts the old option names, but not an old and a new name with different values', async () => {
   const { billing } = setUp()
+
   await billing.recordUsage({ meter: 'tokens', quantity: 1 }, { operationId: 'job-1' })
   const dryRun = true
   expect(await prune(billing, { finalMs: 0, bodiesAfterMs: 0, dryRun })).toEqual({ bodies: 1, operations: 0 })

@@ -19,9 +19,12 @@ test.each([0, 0.1])(
     vi.spyOn(performance, 'now').mockImplementation(() => now() + (moreMs = Math.min(0.9, moreMs + stepMs)))
     const { billing, fakeApi } = setUp({ client: { dialect: standard({ acceptanceMs: { usage: 35 * DAY_MS } }) } })
     const job = { operationId: 'export:job-7', eventAtMs: Date.now() }
+
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ status: 'succeeded' })
+
     await advanceTime(41 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ operations: 1 })
+
     // `too-late` would tell the user that the usage was never counted and must be billed some other way.
     const again = await settled(billing.recordUsage(usage, job))
     expect(again).toMatchObject({ status: 'unknown', reason: 'may-predate-journal' })
@@ -38,9 +41,11 @@ test('keeps a retried operation while the key of its first revision may still be
   })
   const ref = { kind: 'usage', operationId: 'export:job-7' }
   const job = { operationId: 'export:job-7', eventAtMs: Date.now() }
+
   await settled(billing.recordUsage(usage, job))
   await recordNotApplied(billing, ref)
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
+
   await advanceTime(41 * DAY_MS)
   await settled(prune(billing))
   await settled(billing.recordUsage(usage, job))
@@ -55,15 +60,19 @@ test.each([
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [refused] } })
   const job = { operationId: 'export:job-7' }
   const ref = { kind: 'usage', ...job }
+
   await settled(billing.recordUsage(usage, job))
   await recordNotApplied(billing, ref)
   await advanceTime(20 * DAY_MS)
   fakeApi.faults.add(...faults)
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: state, revision: 2 })
+
   await advanceTime(21 * DAY_MS)
   expect(await settled(prune(billing))).toMatchObject({ operations: 0 })
+
   await settled(billing.recordUsage(usage, job))
   expect(fakeApi.ledger.effects).toHaveLength(1)
+
   await advanceTime(20 * DAY_MS)
   expect(await settled(prune(billing))).toMatchObject({ operations: removedLater })
   expect(await listAllEntries(billing)).toHaveLength(removedLater === 1 ? 0 : 2)
@@ -73,6 +82,7 @@ test('deletes both revisions of an old operation, as the dry run predicts', asyn
   const refused = status(400, { request: 1, body: { error: { code: 'bad_deploy' } } })
   const { billing } = setUp({ fakeApi: { faults: [refused] } })
   const ref = { kind: 'usage', operationId: 'export:job-7' }
+
   await settled(billing.recordUsage(usage, { operationId: ref.operationId }))
   await recordNotApplied(billing, ref)
   await settled(retryRejected(billing, ref))

@@ -14,9 +14,11 @@ test.each([
   async (notSentElsewhere, sent) => {
     const { anotherClient, billing, fakeApi } = setUp()
     const signedOut = anotherClient({ credentials: () => Promise.reject(new Error('Signed out.')) })
+
     await settled(signedOut.charge(coffee, { operationId: 'order-1' }))
     await advanceTime(22.5 * HOUR_MS)
     expect(await settled(signedOut.resume())).toMatchObject({ canceled: 1 })
+
     const decision = { by: 'Ada', why: 'the API is back', notSentElsewhere }
     await settled(retryOperation(signedOut, { kind: 'charge', operationId: 'order-1' }, decision))
     await advanceTime(0.75 * HOUR_MS)

@@ -12,6 +12,7 @@ const refused = status(400, { body: { error: { code: 'bad_deploy' } } })
 
 test('does not retry a revision that already has a successor', async () => {
   const { billing, fakeApi } = setUp({ client: { operationIds: 'local' }, fakeApi: { faults: [refused] } })
+
   const { key } = await settled(billing.charge(coffee, order))
   expect(await settled(retryRejected(billing, { key }))).toMatchObject({ status: 'rejected', revision: 2 })
   for (const again of [{ key }, { ...ref, revision: 1 }])
@@ -26,6 +27,7 @@ test("throws a conflict if another operation uses the next revision's key", asyn
     client: { operationIds: 'local' },
     fakeApi: { faults: [refused] },
   })
+
   await settled(billing.charge(coffee, order))
   // Get the next revision's key from a separate journal.
   const probe = setUp()
@@ -41,9 +43,11 @@ test('limits the send deadline to an hour when retrying a reopened charge', asyn
     client: { operationIds: 'local' },
     fakeApi: { faults: [status(429, { request: [1, 3] }), bad] },
   })
+
   await settled(billing.charge(coffee, order))
   await advanceTime(72 * 3_600_000)
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })
+
   const again = await settled(retryRejected(billing, ref))
   expect(again).toMatchObject({ status: 'deferred', sendBeforeAtMs: Date.now() + 3_600_000 })
 })

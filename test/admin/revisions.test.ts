@@ -43,8 +43,10 @@ describe('retrying a declined charge from two tabs', () => {
     const world = setUp({ fakeApi })
     const { billing, anotherClient } = world
     const tabs = [billing, anotherClient()]
+
     const first = await settled(Promise.all(tabs.map((tab) => tab.charge(declined, order))))
     expect(first.map((outcome) => outcome.status)).toEqual(['rejected', 'rejected'])
+
     const outcomes = await settled(Promise.all(tabs.map((tab) => tab.charge(otherCard, second))))
     expect(outcomes).toMatchObject([
       { status: 'succeeded', revision: 2 },
@@ -60,6 +62,7 @@ describe('retrying a declined charge from two tabs', () => {
   test('charges one of two different cards, and reports a conflict for the other', async () => {
     const world = setUp({ fakeApi: { latencyMs: 100 } })
     const { billing, anotherClient } = world
+
     await settled(billing.charge(declined, order))
     const results = await settled(
       Promise.allSettled([
@@ -110,6 +113,7 @@ describe('while revision 1 is unknown', () => {
 
 test('returns the successful revision when a later one is requested', async () => {
   const { billing, anotherClient, fakeApi } = setUp()
+
   await settled(billing.charge(declined, order))
   await settled(billing.charge(otherCard, second))
   for (const client of [billing, anotherClient()]) {
@@ -135,18 +139,22 @@ describe('servers that do not cache rejections', () => {
     async (longestMs) => {
       const { billing, fakeApi } = setUp(frees(longestMs))
       const beganAtMs = Date.now()
+
       // The server forgot the key when it rejected the second attempt, and the first may still arrive.
       expect(await settled(billing.charge(declined, order))).toMatchObject({
         status: 'unknown',
         reason: 'refused-unproven',
         attempts: 2,
       })
+
       const { length } = fakeApi.ledger.requests
       await advanceTime(beganAtMs + longestMs - Date.now() - 1)
       expect(await settled(billing.resume({ deadlineMs: 1 }))).toMatchObject({ waiting: 1 })
       expect((await refusalOf(billing.charge(otherCard, second))).reason).toBe('earlier-revision-open')
+
       await refusalOf(retryRejected(billing, ref))
       expect(fakeApi.ledger.requests).toHaveLength(length)
+
       await advanceTime(1000)
       expect(await settled(billing.resume())).toMatchObject({ rejected: 1 })
       expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded', revision: 2 })
@@ -211,6 +219,7 @@ describe('a late success for revision 1 while revision 2 is open', () => {
     const { world, late, release, events } = await underWay()
     world.fakeApi.faults.add(status(503, withNewCard))
     const next = world.billing.charge(otherCard, { ...second, deadlineMs: 60_000 })
+
     await advanceTime(50)
     release()
     const outcome = await settled(late)
@@ -220,9 +229,11 @@ describe('a late success for revision 1 while revision 2 is open', () => {
       contradiction: { word: 'succeeded', attempt: 1, receipt: { id: 'ch_000001' } },
     })
     expect(events).toContainEqual(expect.objectContaining({ type: 'contradiction', key: outcome.key }))
+
     const { length } = world.fakeApi.ledger.requests
     expect(await settled(next)).toMatchObject({ reason: 'contradicted', revision: 1 })
     expect(world.fakeApi.ledger.requests).toHaveLength(length)
+
     world.fakeApi.faults.clear()
     await advanceTime(HOUR_MS)
     await settled(world.anotherClient().resume())
@@ -236,7 +247,9 @@ describe('a late success for revision 1 while revision 2 is open', () => {
       const { world, late, release } = await underWay()
       const { billing, anotherClient, fakeApi } = world
       fakeApi.faults.add(status(429, withNewCard))
+
       expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'deferred', revision: 2 })
+
       const one = { ...ref, revision: 1 }
       if (how === 'a webhook') {
         const said = { source: 'webhook', found: 'applied', receipt } as const
@@ -246,6 +259,7 @@ describe('a late success for revision 1 while revision 2 is open', () => {
       await settled(late)
       fakeApi.faults.clear()
       expect(await billing.find(ref)).toMatchObject({ reason: 'contradicted', revision: 1 })
+
       await settled(recordEvidence(billing, one, { ...decision, found: 'applied', receipt }))
       const { length } = fakeApi.ledger.requests
       await settled(anotherClient().resume())
@@ -261,6 +275,7 @@ describe('a late success for revision 1 while revision 2 is open', () => {
   test('resumes revision 2 once support confirms that revision 1 was not charged', async () => {
     const { world, late, release } = await underWay()
     world.fakeApi.faults.add(status(429, withNewCard))
+
     await settled(world.billing.charge(otherCard, second))
     release()
     await settled(late)
@@ -309,6 +324,7 @@ describe('retryRejected()', () => {
 
   test('answers a later call for the same operation from the journal', async () => {
     const { billing, anotherClient, fakeApi } = await refusedEverywhere()
+
     await settled(retryRejected(billing, jobRef))
     const again = await settled(anotherClient().recordUsage(usage, job))
     expect(again).toMatchObject({ status: 'succeeded', revision: 2, source: 'journal' })
@@ -384,7 +400,9 @@ describe('retryRejected()', () => {
   test('opens revision 3 after revision 2 is rejected too', async () => {
     const { billing, fakeApi } = await refusedEverywhere()
     fakeApi.faults.add(status(400, { times: 1, body: { error: 'no_such_meter' } }))
+
     expect(await settled(retryRejected(billing, jobRef))).toMatchObject({ status: 'rejected', revision: 2 })
+
     await recordNotApplied(billing, jobRef)
     expect(await settled(retryRejected(billing, { ...jobRef, revision: 2 }))).toMatchObject({
       status: 'succeeded',
@@ -412,8 +430,10 @@ describe('retryRejected()', () => {
 
   test('throws if the body has been pruned', async () => {
     const { billing, fakeApi } = await refusedEverywhere()
+
     await advanceTime(31 * DAY_MS)
     expect(await settled(prune(billing))).toMatchObject({ bodies: 1 })
+
     const error = await refusalOf(retryRejected(billing, jobRef))
     expect(error.reason).toBe('nothing-to-retry')
     expect(error.message).toContain('body')
@@ -445,6 +465,7 @@ describe('retryRejected()', () => {
   test('keeps retrying the new revision when a job reports the original usage again weeks later', async () => {
     const world = setUp({ fakeApi: { faults: [status(400, { request: 1, body: { error: 'no_such_meter' } })] } })
     const { billing, fakeApi } = world
+
     await advanceTime(1000)
     const event = { ...job, eventAtMs: Date.now() - 500 }
     await settled(billing.recordUsage(usage, event))
@@ -491,6 +512,7 @@ describe('retryRejected()', () => {
     const { billing, anotherClient, fakeApi } = await refusedEverywhere()
     const credentials = () => ({ scope: 'org_7/test', headers: {} })
     const other = anotherClient({ credentials })
+
     expect(await settled(retryRejected(other, jobRef))).toMatchObject({
       status: 'deferred',
       reason: 'other-login',
@@ -518,6 +540,7 @@ describe('retryRejected()', () => {
     'sends nothing if an earlier revision turns out to be paid: %s',
     async (until) => {
       const { billing, fakeApi } = setUp()
+
       await settled(billing.charge(declined, order))
       await settled(billing.charge(declined, second))
       const one = { ...ref, revision: 1 }

@@ -421,6 +421,7 @@ describe('key expiry after a lost response', () => {
   test('resume() resends only the entries whose keys have not expired', async () => {
     const { billing, fakeApi, anotherClient } = setUp({ fakeApi: { faults: [loseResponse()] } })
     const endMs = Date.now() + 10 * DAY_MS
+
     for (const [age, ageMs] of ages.toReversed()) {
       await advanceTime(endMs - ageMs - Date.now())
       await settled(billing.charge(coffee, { operationId: age, deadlineMs: 1 }))
@@ -440,6 +441,7 @@ describe('key expiry after a lost response', () => {
 
   test('treats the key as expired if the clock goes back by more than the margin', async () => {
     const { billing, fakeApi, anotherClient } = setUp({ fakeApi: { faults: [loseResponse()] } })
+
     await settled(billing.charge(coffee, order))
     fakeApi.faults.clear()
     const { length } = fakeApi.ledger.requests
@@ -451,6 +453,7 @@ describe('key expiry after a lost response', () => {
 
   test('counts the key expiry of a usage record from occurredAt', async () => {
     const { billing, fakeApi } = setUp()
+
     await advanceTime(2 * DAY_MS)
     const occurredAt = new Date(Date.now() - 23 * HOUR_MS)
     const outcome = await settled(
@@ -462,6 +465,7 @@ describe('key expiry after a lost response', () => {
 
   test('counts key expiry from the earlier of eventAtMs and occurredAt, and never from a future time', async () => {
     const { billing } = setUp()
+
     await advanceTime(2 * DAY_MS)
     const nowMs = Date.now()
     const usage = { meter: 'm', quantity: 1, occurredAt: new Date(nowMs) }
@@ -475,6 +479,7 @@ describe('key expiry after a lost response', () => {
 test('lists each unknown entry with its reason', async () => {
   const { billing, fakeApi } = setUp()
   fakeApi.faults.add(savedFailure(500, { times: 1 }))
+
   await settled(billing.charge(coffee, order))
   fakeApi.faults.clear()
   fakeApi.faults.add(wrongReceipt({ fields: { amount: 1 } }))

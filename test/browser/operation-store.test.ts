@@ -75,10 +75,12 @@ describe('changes from another tab', () => {
   test('shows a new operation when the window regains focus', async () => {
     const { billing, anotherClient } = setUp()
     const { operation } = shown(billing)
+
     await flushPending()
     await settled(anotherClient().charge(coffee, order))
     await advanceTime(10_000)
     expect(operation.state).toEqual({ phase: 'idle', isReading: false })
+
     page.defaultView.dispatchEvent(new Event('focus'))
     await flushPending()
     expect(statusOf(operation.state)).toBe('succeeded')
@@ -104,8 +106,10 @@ describe('changes from another tab', () => {
   test('shows a new operation when the page becomes visible', async () => {
     const { billing, anotherClient } = setUp()
     const { operation } = shown(billing)
+
     await flushPending()
     expect(operation.state).toEqual({ phase: 'idle', isReading: false })
+
     page.turn('hidden')
     await settled(anotherClient().charge(coffee, order))
     page.turn('visible')
@@ -133,6 +137,7 @@ describe('operation state', () => {
   test('discards a read that started before the last call finished', async () => {
     const world = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const declined = { ...coffee, paymentMethod: 'pm_declined' }
+
     await settled(world.anotherClient({ retry: { maxAttempts: 1 } }).charge(declined, order))
     let release = (): void => {}
     let isSlow = false
@@ -150,11 +155,13 @@ describe('operation state', () => {
     const { operation, states, unmount } = shown(billing)
     await flushPending()
     expect(statusOf(operation.state)).toBe('unknown')
+
     isSlow = true
     operation.refresh()
     await flushPending()
     const result = await settled(operation.run(() => billing.charge(declined, order)))
     expect(statusOf(result)).toBe('rejected')
+
     release()
     await flushPending()
     expect(statusOf(operation.state)).toBe('rejected')
@@ -170,9 +177,11 @@ describe('operation state', () => {
     })
     const billing = world.anotherClient({ journal })
     const { operation } = shown(billing)
+
     const result = await settled(operation.run(() => billing.charge(coffee, order)))
     expect(result).toMatchObject({ phase: 'known', outcome: { status: 'succeeded' } })
     expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown' })
+
     page.turn('visible')
     await flushPending()
     expect(statusOf(operation.state)).toBe('succeeded')
@@ -190,23 +199,27 @@ describe('operation state', () => {
 
   test('keeps showing the error of a call until the outcome changes', async () => {
     const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
     await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { operation } = shown(billing)
     await flushPending()
     const result = await settled(operation.run(() => billing.charge(coffee, { ...order, revision: 2 })))
     expect(result).toMatchObject({ phase: 'error', error: { code: 'ERR_REVISION_REFUSED' } })
+
     await advanceTime(10_000)
     expect(operation.state).toMatchObject({
       phase: 'error',
       error: { code: 'ERR_REVISION_REFUSED', sentByThisCall: false },
       outcome: { status: 'unknown', delivery: 'continues' },
     })
+
     await settled(billing.resume())
     expect(operation.state).toMatchObject({ phase: 'known', outcome: { status: 'succeeded' } })
   })
 
   test('still shows the error of a call to a component that mounts later', async () => {
     const { billing, anotherClient } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
     await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const operation = getOperationStore(billing).getOperation(nameOf('order-1'))
     await settled(operation.run(() => billing.charge(coffee, { ...order, revision: 2 })))
@@ -226,9 +239,11 @@ describe('operation state', () => {
     const billing = world.anotherClient({ journal })
     const { operation } = shown(billing)
     const { list } = listed(billing)
+
     await advanceTime(100)
     expect(operation.state).toMatchObject({ phase: 'error', error: { code: 'ERR_JOURNAL_UNAVAILABLE' } })
     expect(list.state).toMatchObject({ phase: 'error', error: { code: 'ERR_JOURNAL_UNAVAILABLE' }, entries: [] })
+
     isBroken = false
     page.turn('visible')
     await advanceTime(100)
@@ -240,6 +255,7 @@ describe('operation state', () => {
     const { billing } = setUp()
     const operation = getOperationStore(billing).getOperation(nameOf('order-1'))
     const thrown: unknown[] = [new TypeError('a'), 'text', Object.assign(new Error('b'), { code: 'ENOENT' })]
+
     for (const one of thrown) {
       const result = await operation.run(() => Promise.reject(one))
       expect(result.phase).toBe('error')
@@ -257,6 +273,7 @@ describe('operation state', () => {
       { kind: 'usage', operationId: 'a', subject: undefined, subjectField: 'meter' },
       { kind: 'charge', operationId: 'a', subject: 'exports', subjectField: undefined },
     ]
+
     for (const name of names) {
       const operation = new OperationQuery(getOperationStore(billing), name)
       getOperationStore(billing).mount(operation, () => {})
@@ -269,11 +286,13 @@ describe('operation state', () => {
   test('shows a contradiction in an earlier revision', async () => {
     const { billing, fakeApi } = setUp()
     const { operation } = shown(billing)
+
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
     const second = await settled(billing.charge(coffee, { ...order, revision: 2 }))
     await flushPending()
     expect(operation.state).toMatchObject({ phase: 'known', outcome: { status: 'succeeded', key: second.key } })
     expect(fakeApi.ledger.effects).toHaveLength(1)
+
     await settled(
       recordEvidence(
         billing,
@@ -296,8 +315,10 @@ describe('list of open operations', () => {
     })
     const billing = world.anotherClient({ journal, fetch: () => new Promise(() => {}) })
     const { list } = listed(billing)
+
     await advanceTime(100)
     expect(list.state).toEqual({ phase: 'known', entries: [] })
+
     lists.length = 0
     for (let number = 1; number <= 30; number += 1) {
       void billing.charge(coffee, { operationId: `order-${number}` })
@@ -310,11 +331,13 @@ describe('list of open operations', () => {
 
   test('keeps the same array while nothing changes', async () => {
     const { billing, anotherClient, journal } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
     await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
     const { list } = listed(billing)
     await advanceTime(100)
     const { entries } = list.state
     expect(entries.map(({ state }: EntryView) => state)).toEqual(['sending'])
+
     const listing = vi.spyOn(journal, 'list')
     await advanceTime(20_000)
     expect(listing.mock.calls.length).toBeGreaterThan(5)
@@ -327,6 +350,7 @@ describe('after unmounting', () => {
     const { billing, journal } = setUp()
     const { unmount } = shown(billing)
     const { unmount: unlist } = listed(billing)
+
     await advanceTime(100)
     unmount()
     unlist()
@@ -356,7 +380,9 @@ describe('after unmounting', () => {
     const one = shown(billing)
     const other = shown(billing)
     one.unmount()
+
     expect(listening).toBe(1)
+
     other.unmount()
     expect(listening).toBe(0)
     expect(removed.map((spy) => spy.mock.calls)).toEqual(added.map((spy) => spy.mock.calls))
@@ -369,6 +395,7 @@ describe('after unmounting', () => {
     const running = getOperationStore(billing).getOperation(nameOf('running'))
     void running.run(() => new Promise(() => {}))
     for (let number = 1; number <= 300; number += 1) shown(billing, `order-${number}`).unmount()
+
     await flushPending()
     expect(getOperationStore(billing).peekOperation(nameOf('shown'))).toBe(first)
     expect(getOperationStore(billing).peekOperation(nameOf('running'))).toBe(running)

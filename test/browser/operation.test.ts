@@ -15,7 +15,9 @@ test('an operation store calls its listener at once, and shares its state with o
   const { billing, fakeApi } = setUp()
   const phases: string[] = []
   const unsubscribe = createOperationStore(billing, 'charge', order).subscribe(({ phase }) => phases.push(phase))
+
   expect(phases).toEqual(['idle'])
+
   await flushPending()
   const { start, getState } = createOperationStore(billing, 'charge', order)
   await settled(Promise.all([start(coffee), start(coffee)]))
@@ -29,6 +31,7 @@ test('a list can include rejected operations, and does not poll for them', async
   const { billing } = setUp({
     client: { fetch: () => Promise.resolve(Response.json({ error: { code: 'no' } }, { status: 402 })) },
   })
+
   await settled(billing.charge(coffee, order))
   const filter: OpenOperationsFilter = { states: ['pending', 'rejected'] }
   const list = getOperationStore(billing).getList('with rejected', filter)

@@ -90,8 +90,10 @@ describe('paying', () => {
   test('opens the journal on load, and stores the idempotency key before sending', async () => {
     const calls: string[] = []
     const journal = interceptJournal(memoryJournal(), (call, run) => (calls.push(call.method), run()))
+
     const tab = await load(openShop(), { journal })
     expect(calls).toContain('history')
+
     let stored: unknown
     tab.network = async (request, forward) => {
       stored = await journal.getByKey(request.headers.get('idempotency-key') ?? '')
@@ -103,6 +105,7 @@ describe('paying', () => {
 
   test('ignores clicks while the token is being created and while the request is in flight', async () => {
     const shop = openShop({ stripe: { latencyMs: 300 } })
+
     const tab = await load(shop)
     const paymentMethod = vi.fn(() => sleep(5000).then(() => shop.stripe.token(VISA)))
     for (const afterMs of [0, 3000, 2100]) {
@@ -184,10 +187,12 @@ describe('paying', () => {
   test('can pay again once the shop has lifted "too-many-tries"', async () => {
     const shop = openShop()
     shop.orders.set(order.operationId, { ...chairs, maxIntents: 1 })
+
     const tab = await load(shop)
     for (let tries = 0; tries < 20 && tab.state.canPay; tries += 1) await tab.pay(NO_FUNDS)
     await advanceTime(MINUTE_MS)
     expect(tab.state).toMatchObject({ code: 'too-many-tries', canPay: false })
+
     shop.orders.set(order.operationId, { ...chairs, maxIntents: 2 })
     await advanceTime(MINUTE_MS)
     expect((await tab.pay(VISA)).status).toBe('paid')
@@ -195,11 +200,13 @@ describe('paying', () => {
 
   test('keeps showing "price-changed" until the new price is paid', async () => {
     const shop = openShop()
+
     const tab = await load(shop)
     shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
     await tab.pay(VISA)
     await advanceTime(MINUTE_MS)
     expect(tab.state).toMatchObject({ status: 'refused', code: 'price-changed', canPay: true })
+
     await settled(tab.store.pay({ ...chairs, amount: 6000, paymentMethod: VISA }))
     expect(tab.state).toMatchObject({ status: 'paid', amount: 6000 })
     expectTypeOf<PaymentRefusalCode>().toEqualTypeOf<RefusalCode>()
@@ -207,6 +214,7 @@ describe('paying', () => {
 
   test('shows "checking" while responses are lost, and retries with the same key', async () => {
     const shop = openShop()
+
     const tab = await load(shop)
     tab.network = loseResponse
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
@@ -214,6 +222,7 @@ describe('paying', () => {
     tab.network = online
     await advanceTime(MINUTE_MS)
     expect([...new Set(tab.codes.slice(2))]).toEqual(['preparing', 'paying', 'confirming', 'paid'])
+
     const keys = tab.requests.flatMap(({ headers }) => headers.get('idempotency-key') ?? [])
     expect([keys.length > 5, new Set(keys).size, shop.stripe.ledger.charges.length]).toEqual([true, 1, 1])
   })
@@ -222,9 +231,11 @@ describe('paying', () => {
     const journal = interceptJournal(memoryJournal(), (call, run) =>
       call.method === 'replace' ? sleep(5000).then(run) : run(),
     )
+
     const tab = await load(openShop(), { journal })
     const clickedAtMs = Date.now()
     expect([(await tab.pay(VISA)).status, Date.now() - clickedAtMs]).toEqual(['paid', 0])
+
     await advanceTime(5000)
     expect(await journal.countOpen()).toEqual([])
   })
@@ -239,9 +250,11 @@ describe('paying', () => {
     const tab = await load(openShop())
     vi.stubGlobal('navigator', { onLine: false })
     tab.network = offline
+
     await tab.pay(VISA)
     await advanceTime(2000)
     expect(tab.state).toMatchObject({ status: 'checking', code: 'offline' })
+
     vi.stubGlobal('navigator', { onLine: true })
     tab.network = online
     await advanceTime(10_000)
@@ -256,6 +269,7 @@ describe('paying', () => {
     const unsubscribe = store.subscribe(() => {})
     const paying = store.pay({ ...chairs, paymentMethod: VISA })
     unsubscribe()
+
     expect((await settled(paying)).status).toBe('paid')
   })
 })
@@ -322,6 +336,7 @@ describe("a framework's or proxy's own error", () => {
 
   test.each(ERRORS)('%i %j after a lost response is no refusal of the paid order', async (status, body) => {
     const shop = openShop()
+
     const tab = await load(shop)
     tab.network = (request, forward) => {
       tab.network = respond(body, { status })
@@ -330,6 +345,7 @@ describe("a framework's or proxy's own error", () => {
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
     await advanceTime(5000)
     expect(tab.count('POST')).toBeGreaterThan(1)
+
     tab.network = online
     await advanceTime(15_000)
     // A code repeats when only `canPay` changes.
@@ -376,6 +392,7 @@ describe('a journal shared with a backend() client', () => {
     const params = { ...chairs, paymentMethod: VISA, metadata: { try: key } }
     const options = { operationId: order.operationId, idempotencyKey: key }
     void createClient(journal, () => new Promise(() => {})).charge(params, options)
+
     await flushPending()
     const [theirs] = await journal.history(name)
     expect(ours).toEqual({ ...theirs, fingerprint: {}, claim: { ...theirs?.claim, owner: expect.any(String) } })
@@ -385,6 +402,7 @@ describe('a journal shared with a backend() client', () => {
     const [shop, journal, sent] = [openShop(), memoryJournal(), [] as Request[]]
     const client = createClient(journal, (request) => (sent.push(request), new Promise(() => {})))
     void client.charge({ ...chairs, paymentMethod: VISA }, { operationId: order.operationId })
+
     await flushPending()
     const tab = await load(shop, { journal })
     const requests = [sent[0]!, tab.requests.find(({ method }) => method === 'POST')!]
@@ -476,10 +494,13 @@ describe('React Native', () => {
     const find = vi.spyOn(billing, 'find')
     const store = createOperationStore(billing, 'credits', { operationId: 'image:1' })
     onTestFinished(store.subscribe(() => {}))
+
     await flushPending()
     expect(store.getState()).toEqual({ phase: 'idle', isReading: false })
+
     wakeClients()
     expect(find).toHaveBeenCalledTimes(2)
+
     await settled(billing.consumeCredits({ amount: 4 }, { operationId: 'image:1' }))
     await flushPending()
     expect(store.getState()).toMatchObject({ outcome: { status: 'succeeded' } })
@@ -489,11 +510,13 @@ describe('React Native', () => {
 describe('changes made outside this tab', () => {
   test('shows an order that another browser has paid, even after a refund', async () => {
     const shop = openShop()
+
     const [payer, watcher] = [await load(shop), await load(shop)]
     await watcher.pay(NO_FUNDS)
     await payer.pay(VISA)
     await advanceTime(10_000)
     expect(watcher.state.status).toBe('paid')
+
     await settled(shop.payments.refund(order.operationId, { id: 'return-1' }))
     expect((await load(shop)).codes).toEqual(['checking', 'paid'])
   })
@@ -513,6 +536,7 @@ describe('changes made outside this tab', () => {
 
   test('starts 3-D Secure again with the same saved card, in this browser and in another', async () => {
     const shop = openShop()
+
     const first = await load(shop)
     for (const tab of [first, first, await load(shop)]) {
       await settled(tab.store.pay({ ...chairs, paymentMethod: THREE_D_SECURE }))
@@ -527,8 +551,10 @@ describe('changes made outside this tab', () => {
     ['failed', 'declined'],
   ] as const)('shows that a bank debit has %s three days later', async (result, status) => {
     const shop = openShop()
+
     const tab = await load(shop)
     expect(await tab.pay(DEBIT)).toMatchObject({ status: 'processing', canPay: false })
+
     setVisibility('hidden')
     await advanceTime(3 * 24 * 60 * MINUTE_MS)
     shop.stripe.settle(String(shop.stripe.events[0]?.data.object['id']), result)
@@ -550,12 +576,15 @@ describe('changes made outside this tab', () => {
 describe('polling', () => {
   test('backs off to 10 s, then to a minute, and stops once the order is paid', async () => {
     const tab = await load(openShop())
+
     await advanceTime(MINUTE_MS)
     expect(tab.count('GET')).toBe(8)
+
     await advanceTime(20 * MINUTE_MS)
     const before = tab.count('GET')
     await advanceTime(10 * MINUTE_MS)
     expect(tab.count('GET') - before).toBe(10)
+
     await tab.pay(VISA)
     tab.requests.length = 0
     fireOnWindow('focus')
@@ -566,8 +595,10 @@ describe('polling', () => {
   test('sends nothing while hidden, or without a listener', async () => {
     const tab = await load(openShop())
     setVisibility('hidden')
+
     await advanceTime(10 * MINUTE_MS)
     expect(tab.requests).toHaveLength(1)
+
     setVisibility('visible')
     await flushPending()
     tab.close()
@@ -586,11 +617,13 @@ describe('polling', () => {
 
   test('drops the old state at once when the page is restored from the back/forward cache', async () => {
     const shop = openShop()
+
     const tab = await load(shop)
     await tab.pay(THREE_D_SECURE)
     answerBank(shop, tab, 'yes')
     fireOnWindow('pageshow')
     expect(tab.state.code).toBe('checking')
+
     await flushPending()
     expect(tab.state.code).toBe('paid')
   })
@@ -636,6 +669,7 @@ describe('stale or inconclusive responses', () => {
 
   test('refetches instead of showing a late decline if a poll has seen a newer payment', async () => {
     const shop = openShop()
+
     const tab = await load(shop, { network: onPost(delayResponse(5000)) })
     const paying = tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
     await flushPending()
@@ -671,6 +705,7 @@ describe('stale or inconclusive responses', () => {
 
   test('does not report "unpaid" when the session expires after a lost response', async () => {
     const shop = openShop()
+
     const tab = await load(shop)
     tab.network = async (request, forward) => {
       tab.network = respond({}, { status: 401 })
@@ -679,6 +714,7 @@ describe('stale or inconclusive responses', () => {
     await tab.pay(VISA)
     await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('signed-out')
+
     tab.network = online
     await advanceTime(10_000)
     expect([...new Set(tab.codes.slice(3))]).toEqual(['paying', 'confirming', 'signed-out', 'paid'])
@@ -702,13 +738,16 @@ describe('the journal', () => {
   test('resumes the payment that a closed tab left for this order, but not for other orders', async () => {
     const shop = openShop()
     shop.orders.set('order-2', chairs)
+
     const closed = await abandonTry(shop)
     await advanceTime(59 * MINUTE_MS)
     const other = await load(shop, { journal: closed.journal, order: 'order-2' })
     expect([other.state.status, other.count('POST')]).toEqual(['unpaid', 0])
+
     const tab = await load(shop, { journal: closed.journal })
     expect(tab.codes).not.toContain('unpaid')
     expect(tab.state.status).toBe('paid')
+
     const [before, after] = [closed, tab].map(({ requests }) => requests.find(({ method }) => method === 'POST'))
     expect(after?.headers.get('idempotency-key')).toBe(before?.headers.get('idempotency-key'))
   })
@@ -731,12 +770,14 @@ describe('the journal', () => {
 
   test('does not show a decline while the lost request for an earlier card may still arrive', async () => {
     const shop = openShop()
+
     const tab = await load(shop, { network: onPost(offline) })
     await tab.pay(VISA)
     tab.network = onPost(async (request, forward) =>
       (await request.text()).includes(NO_FUNDS) ? await forward() : await offline(request, forward),
     )
     expect((await settled(tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS }))).code).toBe('confirming')
+
     await advanceTime(2 * MINUTE_MS + 10_000)
     expect(tab.state.code).toBe('insufficient-funds')
   })
@@ -744,6 +785,7 @@ describe('the journal', () => {
   test('shows no decline in any tab until the delayed request for an earlier card can no longer arrive', async () => {
     const shop = openShop()
     let deliverLate = (): Promise<unknown> => Promise.resolve()
+
     const tab = await load(shop)
     tab.network = onPost((request, forward) => ((deliverLate = forward), offline(request, forward)))
     await tab.pay(VISA)
@@ -753,6 +795,7 @@ describe('the journal', () => {
     // The first try is no longer sent, so only its age shows that it may still charge.
     const tries = await tab.journal.history({ scope: 'guest', kind: 'charge', operationId: order.operationId })
     expect(tries).toMatchObject([{ state: 'unknown', reason: 'superseded' }, { state: 'rejected' }])
+
     const reloaded = await load(shop, { journal: tab.journal })
     await advanceTime(90_000)
     await settled(deliverLate())
@@ -786,6 +829,7 @@ describe('the journal', () => {
 
   test('does not show a decline if the journal fails after it has shown an unfinished payment', async () => {
     const shop = openShop()
+
     const { journal } = await abandonTry(shop)
     let isGone = false
     const failing = interceptJournal(journal, (_, run) => (isGone ? Promise.reject(createJournalError()) : run()))
@@ -805,6 +849,7 @@ describe('the journal', () => {
   test('does not say "offline" on a later visit that is online', async () => {
     const [shop, journal] = [openShop(), memoryJournal()]
     vi.stubGlobal('navigator', { onLine: false })
+
     const closed = await load(shop, { journal, network: offline })
     await closed.pay(VISA)
     closed.close()
@@ -816,6 +861,7 @@ describe('the journal', () => {
   test('drops a payment that stayed offline for an hour', async () => {
     const tab = await load(openShop(), { network: offline })
     vi.stubGlobal('navigator', { onLine: false })
+
     await tab.pay(VISA)
     vi.setSystemTime(Date.now() + 60 * MINUTE_MS)
     vi.stubGlobal('navigator', { onLine: true })
@@ -826,6 +872,7 @@ describe('the journal', () => {
 
   test('leaves a payment to the tab that is sending it, and takes over once that tab is gone', async () => {
     const shop = openShop()
+
     const { journal } = await abandonTry(shop)
     let isGone = false
     const fetch = (async (url: string, init) =>
@@ -835,6 +882,7 @@ describe('the journal', () => {
     onTestFinished(store.subscribe(() => {}))
     await advanceTime(20_000)
     expect([store.getState().code, shop.stripe.ledger.charges.length]).toEqual(['confirming', 0])
+
     isGone = true
     await advanceTime(1000)
     expect(store.getState().code).toBe('paid')
@@ -845,8 +893,10 @@ describe('the journal', () => {
       if (method === 'insert') await sleep(2500)
       return await run()
     })
+
     const tab = await load(openShop(), { journal, network: onPost(respond({}, { status: 429 })) })
     expect((await tab.pay(VISA)).code).toBe('confirming')
+
     tab.network = online
     await advanceTime(20_000)
     expect(tab.codes.slice(tab.codes.indexOf('paying'))).not.toContain('unpaid')
@@ -855,6 +905,7 @@ describe('the journal', () => {
 
   test('keeps showing "price-changed" when an earlier payment attempt ends afterwards', async () => {
     const shop = openShop()
+
     const tab = await load(shop, { network: onPost(offline) })
     await settled(tab.store.pay({ ...chairs, paymentMethod: VISA }))
     shop.orders.set(order.operationId, { ...chairs, amount: 6000 })
@@ -866,6 +917,7 @@ describe('the journal', () => {
 
   test('does not show a late decline once another tab has started a bank debit', async () => {
     const shop = openShop()
+
     const tab = await load(shop, { network: onPost(delayResponse(1500)) })
     void tab.store.pay({ ...chairs, paymentMethod: NO_FUNDS })
     await advanceTime(200)
@@ -879,6 +931,7 @@ describe('the journal', () => {
     'still shows the decline of %s after a second click that yields no card token',
     async (card) => {
       const shop = openShop()
+
       const tab = await load(shop, { network: card === NO_FUNDS ? onPost(offline) : online })
       await tab.pay(card)
       await tab.store.pay({ ...chairs, paymentMethod: () => undefined })
@@ -892,6 +945,7 @@ describe('the journal', () => {
 
   test('resumes a stored payment after a journal timeout, without showing "unpaid" first', async () => {
     const shop = openShop()
+
     const { journal } = await abandonTry(shop)
     const recoversAtMs = Date.now() + 5000
     const stuck = interceptJournal(journal, (_, run) => (Date.now() < recoversAtMs ? failWith('timeout') : run()))
@@ -910,6 +964,7 @@ describe('the journal', () => {
 
   test('does not show a decline while a full journal holds an earlier payment that a reload would resume', async () => {
     const shop = openShop()
+
     const { journal } = await abandonTry(shop)
     const full = interceptJournal(journal, ({ method }, run) =>
       method === 'insert' || method === 'replace' ? failWith('full') : run(),
@@ -918,6 +973,7 @@ describe('the journal', () => {
     await tab.pay(NO_FUNDS)
     await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('confirming')
+
     vi.setSystemTime(Date.now() + 65 * MINUTE_MS)
     await advanceTime(MINUTE_MS)
     expect(tab.state.code).toBe('insufficient-funds')
@@ -926,6 +982,7 @@ describe('the journal', () => {
 
   test('retries a payment in memory when the journal becomes readable again and shows earlier declines', async () => {
     const shop = openShop()
+
     const earlier = await load(shop)
     await earlier.pay(NO_FUNDS)
     await earlier.pay(NO_FUNDS)
@@ -947,6 +1004,7 @@ describe('the journal', () => {
     const shop = openShop()
     const journal = memoryJournal()
     const full = interceptJournal(journal, ({ method }, run) => (method === 'insert' ? failWith('full') : run()))
+
     const tab = await load(shop, { journal: full })
     await tab.pay(NO_FUNDS)
     await tab.pay(NO_FUNDS)
@@ -964,6 +1022,7 @@ describe('the journal', () => {
     const cause = new DOMException('The operation is insecure.', 'SecurityError')
     const error = new JournalUnavailableError('The journal failed.', { fault: 'unavailable', cause })
     const journal = interceptJournal(memoryJournal(), (_, run) => (isDenied ? Promise.reject(error) : run()))
+
     const tab = await load(openShop(), { journal })
     isDenied = true
     await advanceTime(MINUTE_MS)
@@ -972,6 +1031,7 @@ describe('the journal', () => {
 
   test('does not report "unpaid" if the journal fails while it holds an unfinished payment', async () => {
     const shop = openShop()
+
     const { journal } = await abandonTry(shop)
     let isGone = false
     const failing = interceptJournal(journal, (_, run) => (isGone ? Promise.reject(createJournalError()) : run()))
@@ -986,6 +1046,7 @@ describe('the journal', () => {
     const journal = interceptJournal(memoryJournal(), (call, run) =>
       call.method === method ? Promise.reject(createJournalError()) : run(),
     )
+
     const tab = await load(shop, { journal })
     expect((await tab.pay(NO_FUNDS)).status).toBe('declined')
     expect((await tab.pay(VISA)).status).toBe('paid')
@@ -1006,10 +1067,12 @@ describe('a backend on another origin', () => {
   test('suggests allowedOrigins within seconds if CORS blocks the payment, and shows "checking"', async () => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
     const network: Network = (request, forward) => (request.method === 'GET' ? online : offline)(request, forward)
+
     const tab = await load(openShop(), { url: 'https://blocked.shop.example/billing', network })
     void tab.store.pay({ ...chairs, paymentMethod: VISA })
     await advanceTime(1000)
     expect(tab.state.status).toBe('checking')
+
     await advanceTime(MINUTE_MS)
     expect(log.mock.calls).toEqual([[expect.stringContaining("allowedOrigins: ['https://shop.example']")]])
   })
@@ -1026,8 +1089,10 @@ describe('a backend on another origin', () => {
     const network: Network = (request, forward) =>
       (request.credentials === 'include' ? online : respond({}, { status: 401 }))(request, forward)
     const options = { url: 'https://api.shop.example/billing', network }
+
     expect((await openTab(openShop(), { ...options, cookies: true }).pay(VISA)).status).toBe('paid')
     expect(log).not.toHaveBeenCalled()
+
     await load(openShop(), options)
     expect(log.mock.calls).toEqual([[expect.stringContaining('cookies: true')]])
   })

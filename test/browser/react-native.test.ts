@@ -46,8 +46,10 @@ test('usePayment pays without a journal, and retries a lost request', async () =
     return await shop.payments.handle(request)
   }
   const options = { url: 'https://shop.example/billing', order: order.operationId, locale: 'en-US', fetch: send }
+
   const payment = await renderHook(() => usePayment(options))
   expect(payment()).toMatchObject({ status: 'unpaid', canPay: true })
+
   await act(() => settled(payment().pay({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') })))
   expect(payment().message).toBe('Thank you! €50.00 has been paid for this order.')
   expect(keys).toEqual([expect.any(String), keys[0]])
@@ -56,11 +58,13 @@ test('usePayment pays without a journal, and retries a lost request', async () =
 
 test('useOperation and useOpenOperations follow a write', async () => {
   const { billing } = setUp()
+
   const hooks = await renderHook(() => ({
     operation: useOperation(billing, 'credits', { operationId: 'image:1' }),
     list: useOpenOperations(billing, { states: ['succeeded'] }),
   }))
   expect(hooks()).toMatchObject({ operation: { state: { phase: 'idle', isReading: false } }, list: { entries: [] } })
+
   await act(() => settled(hooks().operation.start({ amount: 4 })))
   wakeClients()
   await act(() => advanceTime(1000))

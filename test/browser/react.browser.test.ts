@@ -118,11 +118,15 @@ describe('StrictMode', () => {
   test('sends nothing on mount, and one request on click', async () => {
     const { billing, fakeApi, sent } = setUp()
     render(inStrictMode(createElement(Pay, { billing })))
+
     expect(button().textContent).toBe('reading')
+
     await says('idle')
     expect(sent.count).toBe(0)
+
     fireEvent.click(button())
     expect(button().textContent).toBe('working')
+
     await says('succeeded')
     expect(sent.count).toBe(1)
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -140,6 +144,7 @@ describe('StrictMode', () => {
       return createElement('button', null, wordOf(state))
     }
     render(inStrictMode(createElement(PayOnMount)))
+
     await says('succeeded')
     expect(effects).toBe(2)
     expect(sent.count).toBe(1)
@@ -153,10 +158,12 @@ test('charges once on a double click, and returns the outcome to both calls', as
   render(inStrictMode(createElement(Pay, { billing, results })))
   fireEvent.click(button())
   fireEvent.click(button())
+
   await says('succeeded')
   await waitFor(() => expect(results).toHaveLength(2))
   const keys = results.map((result) => result.phase === 'known' && result.outcome.key)
   expect(new Set(keys).size).toBe(1)
+
   // A third click after the success is answered from the journal.
   fireEvent.click(button())
   await waitFor(() => expect(results).toHaveLength(3))
@@ -189,6 +196,7 @@ describe('unmounting and remounting', () => {
     const { billing, fakeApi, sent, release } = setUp({ isHeld: true })
     const first = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
+
     await waitFor(() => expect(sent.count).toBe(1))
     first.unmount()
     release()
@@ -206,6 +214,7 @@ describe('unmounting and remounting', () => {
   test('rereads the journal on remount, in case another tab has started the charge', async () => {
     const { billing, reloaded, sent } = setUp()
     const first = render(inStrictMode(createElement(Pay, { billing })))
+
     await says('idle')
     first.unmount()
     await reloaded().charge(coffee, { operationId: 'order-1' })
@@ -219,12 +228,14 @@ describe('unmounting and remounting', () => {
   test('shows the last call error after remounting', async () => {
     const { billing } = setUp()
     const first = render(inStrictMode(createElement(Pay, { billing, amount: 0.5 })))
+
     await says('idle')
     fireEvent.click(button())
     await says('ERR_INVALID_INPUT beside nothing')
     first.unmount()
     render(inStrictMode(createElement(Pay, { billing })))
     expect(button().textContent).toBe('ERR_INVALID_INPUT beside nothing')
+
     fireEvent.click(button())
     await says('succeeded')
   })
@@ -266,6 +277,7 @@ describe('after a reload', () => {
 
   test('shows a paid charge, and returns the stored result on another click', async () => {
     const { billing, reloaded, sent } = setUp()
+
     await billing.charge(coffee, { operationId: 'order-1' })
     await billing.close()
     const results: SettledState[] = []
@@ -281,6 +293,7 @@ describe('after a reload', () => {
     const { billing, reloaded, sent } = setUp({ fakeApi, client: { retry: { maxAttempts: 1 } } })
     render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
+
     await says('unknown')
     await reloaded().resume()
     await says('succeeded')
@@ -293,6 +306,7 @@ test('shows a charge from another window when this one regains focus', async () 
   const { billing, reloaded, sent } = setUp()
   const words: string[] = []
   render(inStrictMode(createElement(Pay, { billing, words })))
+
   await says('idle')
   await reloaded().charge(coffee, { operationId: 'order-1' })
   fireEvent.focus(window)
@@ -323,6 +337,7 @@ test('retries a declined charge with another card as the next revision', async (
 test("shows another tab's successful revision after a call for the declined one", async () => {
   const { billing, reloaded, fakeApi } = setUp()
   const other = reloaded()
+
   await other.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'order-1' })
   await other.charge(coffee, { operationId: 'order-1', revision: 2 })
   const words: string[] = []
@@ -338,6 +353,7 @@ test('reports a conflict for a different amount, and keeps the known outcome', a
   const { billing, fakeApi } = setUp()
   const view = render(inStrictMode(createElement(Pay, { billing })))
   fireEvent.click(button())
+
   await says('succeeded')
   view.rerender(inStrictMode(createElement(Pay, { billing, amount: 451 })))
   fireEvent.click(button())
@@ -370,11 +386,14 @@ describe("changing the hook's arguments", () => {
     const words: string[] = []
     const view = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
+
     await says('succeeded')
     view.rerender(inStrictMode(createElement(Pay, { billing, operationId: 'order-2', words })))
     expect(button().textContent).toBe('reading')
+
     await says('idle')
     expect(words).not.toContain('succeeded')
+
     fireEvent.click(button())
     await says('succeeded')
     expect(fakeApi.ledger.effects).toHaveLength(2)
@@ -385,6 +404,7 @@ describe("changing the hook's arguments", () => {
     const words: string[] = []
     const view = render(inStrictMode(createElement(Pay, { billing })))
     fireEvent.click(button())
+
     await waitFor(() => expect(sent.count).toBe(1))
     view.rerender(inStrictMode(createElement(Pay, { billing, operationId: 'order-2', words })))
     await says('idle')
@@ -392,12 +412,14 @@ describe("changing the hook's arguments", () => {
     await waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
     await new Promise((resolve) => setTimeout(resolve, 100))
     expect(new Set(words)).toEqual(new Set(['reading', 'idle']))
+
     view.rerender(inStrictMode(createElement(Pay, { billing })))
     await says('succeeded')
   })
 
   test('resets the state when the client changes to another scope', async () => {
     const { billing, reloaded } = setUp()
+
     await billing.charge(coffee, { operationId: 'order-1' })
     const other = reloaded({ scope: 'org_43/test' })
     const view = render(inStrictMode(createElement(Pay, { billing })))
@@ -481,6 +503,7 @@ describe('useOpenOperations', () => {
   test('updates the list as operations start and settle', async () => {
     const { billing, release, fakeApi } = setUp({ isHeld: true })
     render(inStrictMode(createElement(List, { billing })))
+
     await says('known ')
     await billing.charge(coffee, { operationId: 'a', background: true })
     await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'b', background: true })
@@ -493,12 +516,14 @@ describe('useOpenOperations', () => {
   test('lists operations left open before a reload, filtered by kind', async () => {
     const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
     const { billing, reloaded } = setUp({ fakeApi, client: { retry: { maxAttempts: 1 } } })
+
     await billing.charge(coffee, { operationId: 'a' })
     await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'b' })
     await billing.close()
     const after = reloaded()
     const view = render(inStrictMode(createElement(List, { billing: after, kind: 'usage' })))
     expect(button().textContent).toBe('reading ')
+
     await says('known b')
     view.rerender(inStrictMode(createElement(List, { billing: after })))
     await says('known a b')
@@ -512,12 +537,14 @@ describe('useOpenOperations', () => {
     const { billing } = setUp({ client: { journal } })
     const states: OpenOperationsState[] = []
     render(inStrictMode(createElement(List, { billing, states })))
+
     await says('known ')
     list.mockClear()
     await Promise.all(
       Array.from({ length: 30 }, (_, index) => billing.charge(coffee, { operationId: `order-${index}` })),
     )
     await expect.poll(() => list.mock.calls.length).toBeGreaterThan(0)
+
     await says('known ')
     expect(list.mock.calls.length).toBeLessThan(15)
   })
@@ -529,6 +556,7 @@ describe('useOpenOperations', () => {
     })
     const states: OpenOperationsState[] = []
     render(inStrictMode(createElement(List, { billing, states })))
+
     await says('error ')
     expect(states.at(-1)).toMatchObject({
       phase: 'error',

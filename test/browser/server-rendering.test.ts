@@ -19,6 +19,7 @@ const page = (billing: BillingClient) => createElement(StrictMode, null, createE
 
 test('server rendering does not read the journal, subscribe, set timers or send requests', async () => {
   const world = setUp()
+
   await world.billing.charge({ amount: 5000, currency: 'eur' }, { operationId: 'order-991' })
   const requests = world.fakeApi.ledger.requests.length
   const touched: string[] = []
@@ -38,6 +39,7 @@ test('server rendering does not read the journal, subscribe, set timers or send 
   // Svelte subscribes while it renders.
   createOperationStore(billing, 'charge', { operationId: 'order-991' }).subscribe(() => {})
   expect(timer).not.toHaveBeenCalled()
+
   timer.mockRestore()
   await new Promise((resolve) => setTimeout(resolve, 20))
   expect(subscribe).not.toHaveBeenCalled()

@@ -55,7 +55,9 @@ describe('resumeOnSync', () => {
     })
     const messages: unknown[] = []
     const active = { postMessage: (data: unknown) => messages.push(data) }
+
     expect(resumeInWorker({ active } as unknown as ServiceWorkerRegistration)).toBe(true)
+
     const wakes = [() => worker.sync(), () => worker.periodicSync(), () => worker.message(messages[0])]
     for (const [index, wake] of wakes.entries()) {
       await leavePending(world, `trip-${index}`)
@@ -80,11 +82,14 @@ describe('resumeOnSync', () => {
 
   test('fails a sync event, but not a message event, while entries remain', async () => {
     const world = setUp({ fakeApi: { faults: [status(429, { times: 2 })] } })
+
     await leavePending(world)
     const worker = aWorker(() => world.anotherClient())
     await expect(settled(worker.sync() ?? flushPending())).rejects.toThrow('1 entries are left')
+
     await settled(worker.message({ type: 'billonce', tag: 'billonce' }) ?? flushPending())
     expect(world.fakeApi.ledger.effects).toHaveLength(0)
+
     await settled(worker.sync() ?? flushPending())
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
@@ -109,6 +114,7 @@ describe('resumeOnSync', () => {
 
   test('merges events that arrive during a run into one follow-up run', async () => {
     const world = setUp()
+
     await leavePending(world, 'trip-1')
     let passes = 0
     const worker = aWorker(async () => {
@@ -124,6 +130,7 @@ describe('resumeOnSync', () => {
     const third = worker.sync()
     expect(worker.message({ type: 'billonce', tag: 'billonce' })).toBeDefined()
     expect(worker.sync()).toBe(third)
+
     await settled(Promise.all([second, third]))
     expect(passes).toBe(3)
     expect(world.fakeApi.ledger.effects).toHaveLength(2)
@@ -140,6 +147,7 @@ describe('requestSync', () => {
       tags.push(tag)
       return Promise.resolve()
     }
+
     expect(await requestSync(registrationWith({ register }))).toBe(true)
     expect(await requestSync(registrationWith({ register }), { tag: 'shop' })).toBe(true)
     expect(tags).toEqual(['billonce', 'shop'])

@@ -42,10 +42,13 @@ const expectCodes = (...codes: string[]): Promise<void> =>
 test('two components share one status request and one payment, but keep their own messages', async () => {
   const { options, methods, release } = setUp()
   render(inStrictMode(createElement(Pay, options), createElement(Pay, { ...options, messages: { paid: 'Danke!' } })))
+
   await expectCodes('unpaid', 'unpaid')
   expect(methods).toEqual(['GET'])
+
   for (const button of buttons()) fireEvent.click(button)
   await expectCodes('paying', 'paying')
+
   release()
   await expectCodes('paid', 'paid')
   expect(methods.filter((method) => method === 'POST')).toHaveLength(1)
@@ -56,13 +59,16 @@ test("never shows the previous order's state, while its payment continues", asyn
   const { options, otherOrder, paid, release } = setUp()
   const rendered: string[] = []
   const view = render(inStrictMode(createElement(Pay, options)))
+
   await expectCodes('unpaid')
+
   fireEvent.click(screen.getByRole('button'))
   view.rerender(inStrictMode(createElement(Pay, { ...options, order: otherOrder, rendered })))
   release()
   await waitFor(() => expect([...paid]).toEqual([options.order]), { timeout: 10_000 })
   await expectCodes('unpaid')
   expect([...new Set(rendered)]).toEqual([`${otherOrder} checking`, `${otherOrder} unpaid`])
+
   view.rerender(inStrictMode(createElement(Pay, options)))
   await expectCodes('paid')
 })
@@ -71,7 +77,9 @@ test('shows a payment in flight after a remount, and uses the latest fetch optio
   const { options, release } = setUp()
   const latest = vi.fn(options.fetch)
   const view = render(inStrictMode(createElement(Pay, options)))
+
   await expectCodes('unpaid')
+
   view.rerender(inStrictMode(createElement(Pay, { ...options, fetch: latest })))
   fireEvent.click(screen.getByRole('button'))
   await waitFor(() => expect(latest).toHaveBeenCalled(), { timeout: 10_000 })
@@ -79,6 +87,7 @@ test('shows a payment in flight after a remount, and uses the latest fetch optio
   await Promise.resolve()
   render(inStrictMode(createElement(Pay, options)))
   expect(screen.getByRole('button').textContent).toBe('paying')
+
   release()
   await expectCodes('paid')
 })
@@ -89,8 +98,10 @@ test.each([undefined, null, ''])('shows "checking" and sends nothing while the o
   const { result, rerender } = renderHook(usePayment, { initialProps })
   const paymentMethod = vi.fn(() => 'pm_card_visa')
   const checking = { status: 'checking', canPay: false }
+
   expect(await result.current.pay({ amount: 450, currency: 'eur', paymentMethod })).toMatchObject(checking)
   expect([result.current, methods, paymentMethod.mock.calls]).toMatchObject([checking, [], []])
+
   rerender(options)
   await waitFor(() => expect(result.current.status).toBe('unpaid'), { timeout: 10_000 })
   release()
@@ -103,8 +114,10 @@ test('hydrates without warnings, and asks the backend only afterwards', async ()
   const app = inStrictMode(createElement(Pay, options))
   const container = document.body.appendChild(document.createElement('div'))
   container.innerHTML = renderToString(app)
+
   await expectCodes('checking')
   expect(methods).toEqual([])
+
   const onRecoverableError = vi.fn()
   const root = hydrateRoot(container, app, { onRecoverableError })
   onTestFinished(() => {

@@ -78,6 +78,7 @@ describe('Vue reactive input', () => {
     const occurredAt = new Date(Date.now() - 60_000)
     const usage = { meter: 'exports', quantity: '0.25', occurredAt, metadata: { job: { id: 7 } } }
     const credits = { amount: 4, account: 'cus_1', metadata: { image: ['img-55'] } }
+
     for (const wrap of [<T extends object>(value: T) => value, <T extends object>(value: T) => reactive(value) as T]) {
       const billing = client()
       await billing.recordUsage(wrap({ ...usage }), { operationId: 'job-7' })
@@ -98,6 +99,7 @@ describe('Vue reactive input', () => {
       signal: controller.signal,
       deadlineMs: 10_000,
     })
+
     const first = await billing.charge(reactive({ ...plainParams(), paymentMethod: 'pm_1' }), options)
     const again = await billing.charge(reactive({ ...plainParams(), paymentMethod: 'pm_2' }), options)
     expect(again).toMatchObject({ status: 'succeeded', key: first.key, source: 'journal' })
@@ -116,6 +118,7 @@ describe('Vue reactive input', () => {
     })
     const shop = reactive({ billing: createBillingClient(options as BillingClientOptions) })
     onTestFinished(() => shop.billing.close())
+
     const outcome = await shop.billing.charge(reactive(plainParams()), { operationId: 'order-1' })
     expect(outcome.status).toBe('succeeded')
     expect(await shop.billing.find({ kind: 'charge', operationId: 'order-1' })).toMatchObject({ status: 'succeeded' })
@@ -130,9 +133,11 @@ describe('Vue proxies', () => {
     let writes = 0
     for (const watched of [params, options]) watch(watched, () => (writes += 1), { deep: true, flush: 'sync' })
     const before = JSON.stringify([params, options])
+
     await client().charge(params, options)
     expect(JSON.stringify([params, options])).toBe(before)
     expect(writes).toBe(0)
+
     params.amount += 1
     expect(writes).toBe(1)
   })
@@ -147,6 +152,7 @@ describe('Vue proxies', () => {
     params.amount = 99_999
     params.metadata.cart.push({ sku: 'c' })
     options.operationId = 'order-2'
+
     const [wanted, outcome] = await Promise.all([plain, running])
     expect(outcome).toMatchObject({ status: 'succeeded', operationId: 'order-1', key: wanted.key })
     expect(new Set(wire().map(([, body]) => body)).size).toBe(1)
@@ -178,6 +184,7 @@ describe('Vue proxies', () => {
   ])('rejects metadata that contains %s before storing anything', async (_what, value) => {
     const journal = openJournal()
     const params = reactive({ ...plainParams(), metadata: { value } })
+
     await expect(client({}, journal).charge(params, { operationId: 'order-1' })).rejects.toMatchObject({
       code: 'ERR_INVALID_INPUT',
       field: 'metadata.value',
@@ -206,6 +213,7 @@ test('charges once when a Vue component that charges on mount is remounted', asy
   const container = document.body.appendChild(document.createElement('div'))
   app.mount(container)
   key.value = 2
+
   await nextTick()
   onTestFinished(() => {
     app.unmount()

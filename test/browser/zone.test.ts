@@ -30,5 +30,6 @@ test('an idle start() leaves no pending timer in zone.js', { tags: 'long' }, asy
     logLevel: 'error',
   })
   const printed = execFileSync(process.execPath, ['-'], { input: outputFiles[0]?.text, encoding: 'utf8' })
+
   expect(JSON.parse(printed)).toEqual({ hadTimer: true, hasTimer: false })
 })

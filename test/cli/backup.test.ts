@@ -147,6 +147,7 @@ test(
     writeFileSync(copy, 'yesterday')
     writeFileSync(folder.file('old-wal'), 'of another file')
     const files = readdirSync(folder.path)
+
     for (const target of [copy, path, folder.file('old'), folder.file('missing/copy')]) {
       expect(await billonce(['backup', target, '-j', path])).toMatchObject({
         code: 3,
@@ -165,6 +166,7 @@ test.runIf(canMountDisk())('backup reports a full disk and removes the partial c
   const disk = folder.file('disk')
   mkdirSync(disk)
   execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=64k', 'tmpfs', disk])
+
   try {
     expect(await billonce(['backup', `${disk}/copy`, '-j', path])).toMatchObject({
       code: 3,
@@ -180,6 +182,7 @@ test('backup rejects a PostgreSQL journal and suggests pg_dump', { tags: 'full' 
   const server = await newDatabase()
   onTestFinished(() => server.stop())
   const pool = new pg.Pool({ connectionString: server.url })
+
   await postgresJournal({ pool, schema: 'public' }).countOpen()
   await pool.end()
   expect(await billonce(['backup', copy, '-j', server.url])).toMatchObject({

@@ -23,12 +23,15 @@ const binary = join(installed, 'dist/cli/billonce.js')
 test('the installed binary runs without dev dependencies', async () => {
   const run = (...args: string[]): ReturnType<typeof billonce> =>
     billonce([...args, '--journal', folder.file('journal.sqlite')], { program: [binary], cwd: folder.path })
+
   expect((await run('--version')).stdout).toMatch(/^\d+\.\d+\.\d+/)
+
   const listed = await run('list', '--json')
   expect(listed.stderr).toBe('')
   expect(jsonLines(listed.stdout)).toHaveLength(13)
   expect((await run('list')).stdout).toMatch(/^STATE +REASON/)
   expect((await run('export')).stdout).toContain(`'=HYPERLINK`)
+
   const args = ['--applied', '--receipt', '{"id":"ch_1"}', '--by', 'ana', '--why', 'found']
   expect((await run('evidence', 'charge:order-recorded', ...args)).code).toBe(0)
   expect((await run('cancel', 'charge:order-991')).code).toBe(5)
@@ -38,11 +41,13 @@ test('the installed binary runs without dev dependencies', async () => {
 test('asks for the pg package if it is missing, and uses it once installed', async () => {
   const run = (): ReturnType<typeof billonce> =>
     billonce(['list', '--journal', 'postgres://ada@127.0.0.1:1/app'], { program: [binary], cwd: folder.path })
+
   expect(await run()).toEqual({
     code: 3,
     stdout: '',
     stderr: 'billonce: A PostgreSQL journal needs the package pg, which is not installed. Run: npm install pg\n',
   })
+
   symlinkSync(join(repositoryRoot, 'node_modules/pg'), folder.file('node_modules/pg'))
   expect(await run()).toMatchObject({ code: 3, stderr: expect.stringContaining('connect ECONNREFUSED') as string })
 })
@@ -58,11 +63,14 @@ test('the package has four dependencies and ships the licences of bundled code',
   const manifest = JSON.parse(readFileSync(join(installed, 'package.json'), 'utf8')) as {
     dependencies: Record<string, string>
   }
+
   expect(Object.keys(manifest.dependencies).toSorted()).toEqual(dependencies.toSorted())
+
   const licences = readFileSync(join(installed, 'dist/cli/THIRD-PARTY-LICENSES.txt'), 'utf8')
   for (const name of ['commander', 'cli-progress', 'csv-parse', 'csv-stringify', 'string-width']) {
     expect(licences).toMatch(new RegExp(`^${name} \\d`, 'm'))
   }
+
   const code = readFileSync(binary, 'utf8')
   expect(code).toMatch(/from ["']billonce["']/)
   expect(code).not.toContain(repositoryRoot)

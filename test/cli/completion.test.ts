@@ -48,5 +48,6 @@ test.for([
   writeFileSync(folder.file('billonce'), `#!/bin/sh\nexec ${command} "$@"\n`, { mode: 0o755 })
   const env = createEnvironment({ HOME: folder.path, PATH: `${folder.path}:${process.env['PATH']}` })
   const { stdout, stderr } = spawnSync(shell, ['-c', script], { env, encoding: 'utf8' })
+
   expect(stdout, stderr).toBe('csv json xlsx\n')
 })

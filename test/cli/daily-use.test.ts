@@ -76,12 +76,14 @@ describe('resume', () => {
 
   test('bills each count once while a meter keeps counting', async () => {
     const calls = meter(client(), 'calls', { flushEveryMs: 3_600_000, flushAt: 20 })
+
     await calls.add()
     const seen = { counts: 1, isOver: false }
     const counting = (async () => {
       for (; !seen.isOver; seen.counts += 1) await calls.add()
     })()
     for (let round = 0; round < 5; round++) expect.soft((await run('resume', '--deadline', '2h')).code).toBe(0)
+
     seen.isOver = true
     await counting
     await calls.flush()
@@ -90,6 +92,7 @@ describe('resume', () => {
 
   test('--time-limit gives every scope its share, even behind one that has to wait', async () => {
     await leavePending(1, 'slow')
+
     await leavePending(1)
     let requests = 0
     vi.stubGlobal('fetch', (...given: Parameters<Receiver['fetch']>) =>
@@ -102,6 +105,7 @@ describe('resume', () => {
 
   test('counts both finished and unsent entries after Ctrl-C', async () => {
     await leavePending(150)
+
     await leavePending(5, 'other')
     let requests = 0
     vi.stubGlobal('fetch', (...given: Parameters<Receiver['fetch']>) => {
@@ -127,6 +131,7 @@ test.each([
 
 test('list --limit returns the first rows of the full list, in every sort order', async () => {
   await leavePending(150)
+
   await client().charge(coffee, { operationId: 'paid' })
   for (const [order, at] of [
     ['problems', 150],
@@ -183,6 +188,7 @@ test.each([1000, 1001, 100_000])(
     const text = `{"id":"ch_1","secret":"[{\\"[","a":${'['.repeat(levels - 1)}${']'.repeat(levels - 1)},"b":{}}`
     const fetch = (): Promise<Response> =>
       Promise.resolve(new Response(text, { headers: { 'content-type': 'application/json' } }))
+
     await leavePending(1)
     const { status } = await client({ fetch, retry: { maxAttempts: 1 } }).charge(coffee, { operationId: 'deep' })
     const { code, stderr } = await run('evidence', 'job:0', '--webhook', '--applied', '--receipt', text)

@@ -176,6 +176,7 @@ test.each([
     input,
     timeout: 120_000,
   })
+
   expect(String(stderr)).toContain('Each entry needs its own receipt')
 })
 
@@ -195,6 +196,7 @@ test('takes an operation ID that looks like a header, a row or a quoted ID as it
   const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
   const { fetch } = createFakeApi({ faults: [savedFailure(500, { when: () => true })] })
   const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch, retry: { baseDelayMs: 0 } })
+
   for (const operationId of ids) await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId })
   await billing.recordUsage({ meter: 'hours', quantity: 1 }, { operationId: 'key' })
   await billing.close()

@@ -71,6 +71,7 @@ test('resume without the handler leaves it due, and show and alerts say so', asy
 
 test('resume visits scopes that have only due handlers, tries each once, and fails if one is left', async () => {
   const { run, charge, config, listHandled } = await setUp()
+
   await charge('bad')
   await charge('order-1', signedOut)
   await charge('order-2', { scope: 'other/live', endpoint: 'payments' })
@@ -86,6 +87,7 @@ test('resume visits scopes that have only due handlers, tries each once, and fai
 
 test('a config module that names a scope or endpoint runs its handler only there', async () => {
   const { run, charge, config, listHandled } = await setUp()
+
   await charge('order-1', { scope: 'shop/test' })
   await charge('order-2', { scope: 'shop/test', ...signedOut })
   await run('resume', '--scope', 'shop/test', ...config({ baseUrl: 'https://live.example.com' }), '--endpoint', 'x')
@@ -93,17 +95,20 @@ test('a config module that names a scope or endpoint runs its handler only there
   const elsewhere = await run('resume', '--scope', 'shop/test', ...config({ scope: 'shop/live' }))
   expect(elsewhere).toMatchObject({ code: 0, stderr: expect.stringContaining('no other scope') })
   expect(listHandled()).toEqual([])
+
   await run('resume', ...config({ scope: 'shop/test' }))
   expect(listHandled()).toEqual(['shop/test order-1 succeeded', 'shop/test order-2 canceled'])
 })
 
 test('cancel and evidence run the handler', async () => {
   const { run, charge, config, listHandled } = await setUp()
+
   await charge('order-1', signedOut)
   await charge('order-2', {}, 'pm_processing')
   await run('cancel', 'charge:order-1', ...config())
   await run('evidence', 'charge:order-2', '--not-applied', ...signed, '--dry-run', ...config())
   expect(listHandled()).toEqual(['shop/live order-1 canceled'])
+
   await run('evidence', 'charge:order-2', '--not-applied', ...signed, ...config())
   expect(listHandled()).toEqual(['shop/live order-1 canceled', 'shop/live order-2 rejected'])
 })

@@ -89,6 +89,7 @@ describe('an unusable journal file', () => {
     const path = folder.file('journal.sqlite')
     how(path)
     const before = readFileSync(path)
+
     for (const args of [['list'], ['cancel', 'charge:order-waiting']]) {
       const { code, stdout, stderr } = await billonce([...args, '--journal', path, '--json'])
       expect({ code, stdout }).toEqual({ code: 3, stdout: '' })
@@ -101,6 +102,7 @@ describe('an unusable journal file', () => {
     const path = folder.file('journal.sqlite')
     const db = new DatabaseSync(path)
     db.exec('PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE')
+
     const { code, stderr } = await billonce(['list', '--journal', path, '--wait', '300ms', '--json'])
     db.exec('ROLLBACK')
     db.close()
@@ -114,6 +116,7 @@ describe('an unusable journal file', () => {
     const db = new DatabaseSync(path)
     db.exec(`UPDATE entries SET entry = '[99' || substr(entry, 3) WHERE operation_id = 'order-991'`)
     db.close()
+
     const { code, stdout, stderr } = await billonce(['list', '--journal', path, '--json'])
     expect(code).toBe(0)
     expect(jsonLines(stdout)).toHaveLength(12)
@@ -124,6 +127,7 @@ describe('an unusable journal file', () => {
 test('escapes terminal control sequences in a receipt ID', async () => {
   const path = folder.file('journal.sqlite')
   const args = ['--applied', '--receipt', '{"id":"ch_\\u001b[2Jgone"}', '--by', 'ana', '--why', 'x']
+
   expect((await billonce(['evidence', 'charge:order-recorded', ...args, '--journal', path])).stdout).toContain(
     '\\u001b',
   )
@@ -164,6 +168,7 @@ describe('a journal with several pages of entries', { tags: 'full' }, () => {
       billonce(['export', '--journal', path]),
       billonce(['stats', '--json', '--journal', path]),
     ])
+
     expect(jsonLines(listed.stdout)).toHaveLength(COUNT)
     expect(new Set(jsonLines(listed.stdout).map((row) => row['key'])).size).toBe(COUNT)
     expect(exported.stdout.split('\r\n')).toHaveLength(COUNT + 2)
@@ -193,6 +198,7 @@ describe('a journal with several pages of entries', { tags: 'full' }, () => {
         ['--norc', '-c', `set -o pipefail; ${program} ${command} --journal '${path}' | head -n 2`],
         { encoding: 'utf8', env: createEnvironment() },
       )
+
       expect({ status, stderr }).toEqual({ status: 0, stderr: '' })
       expect(stdout.trimEnd().split('\n')).toHaveLength(2)
     },

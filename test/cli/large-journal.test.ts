@@ -78,6 +78,7 @@ describe.each(['SQLite', 'PostgreSQL'] as const)('%s', { tags: 'long' }, (name) 
       list: async (...args) => counted(await plain.list(...args)),
       listNewest: async (...args) => counted(await stores[name].listNewest!(...args)),
     }
+
     expect(await shown(counting, options)).toEqual(await shown(plain, options))
     expect(count).toBeLessThan(70)
   })
@@ -100,6 +101,7 @@ describe.each(['SQLite', 'PostgreSQL'] as const)('%s', { tags: 'long' }, (name) 
       return all
     }
     const states = ['pending', 'sending', 'unknown'] as const
+
     for (const filter of [{}, { states }, { states, endpoint, scope: SCOPE }]) {
       const oldest = await keys('list', filter)
       expect(await keys('listNewest', filter)).toEqual(oldest.toReversed())
@@ -133,6 +135,7 @@ test.each([false, true])(
       after = Number((page as RawPage).next)
     } while (after > 0)
     db.close()
+
     expect(looks).toBeGreaterThan(COUNT)
     expect(looks).toBeLessThan(3 * COUNT)
   },

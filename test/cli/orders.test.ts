@@ -60,6 +60,7 @@ test("`show` lists an order's refunds, and `evidence` and `retry` cannot change 
     const { stdout, stderr } = await billonce([...line.split(' '), '-j', path])
     return (stdout + stderr).replaceAll(/\s+/g, ' ')
   }
+
   await shop.payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
   await shop.payments.refund('order-991', { id: 'return-7', amount: 500 })
   expect(await run('evidence stripe-refund:order-991 --not-applied --by ann --why guess')).toContain('given no result')

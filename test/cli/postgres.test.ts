@@ -97,6 +97,7 @@ describe('a PostgreSQL journal with entries', { tags: 'full' }, () => {
 
   test('list prints the same rows as for an SQLite journal', async () => {
     const folder = temporaryFolder()
+
     await makeJournal(folder.file('journal.sqlite'))
     const without = ({ stdout, code }: CliResult): unknown => ({
       code,
@@ -122,20 +123,25 @@ describe('a PostgreSQL journal with entries', { tags: 'full' }, () => {
 
   test('`list`, `show`, `stats` and `export` read the journal', async () => {
     const listed = await run(['list', '--state', 'unknown,contradicted', '--exit-code'])
+
     expect(listed.code).toBe(1)
     expect(listed.stdout).toContain('order-recorded')
+
     const shown = await run(['show', 'charge:order-3ds', '--body'])
     expect(shown.stdout).toMatch(/^charge:order-3ds {2}revision 1/)
     expect(shown.stdout).toContain(SECRETS.description)
+
     const key = String(jsonLines((await run(['show', 'charge:order-3ds', '--json'])).stdout)[0]?.['key'])
     expect((await run(['show', key.slice(0, 8)])).stdout).toContain(key)
     expect(jsonLines((await run(['stats', '--json'])).stdout)[0]).toMatchObject({ total: 13, needAttention: 3 })
+
     const exported = await run(['export', '--state', 'succeeded'])
     expect(exported.stdout.split('\r\n')[1]).toMatch(/^charge,order-991,/)
   })
 
   test('a read-only role can read, and gets a one-line error for a write', async () => {
     const flags = ['--journal', addressOf('viewer'), '--schema', schema, '--prefix', 'pay_']
+
     for (const args of READING) {
       expect(await runWithoutLeaks([...args, ...flags])).toMatchObject({
         code: 0,
@@ -147,12 +153,14 @@ describe('a PostgreSQL journal with entries', { tags: 'full' }, () => {
       stdout: '',
       stderr: expect.stringMatching(/^billonce: The database takes no writes: .*\n$/) as string,
     })
+
     await owner.query('ALTER ROLE viewer RESET default_transaction_read_only')
     expect(await runWithoutLeaks(['cancel', 'charge:order-waiting', ...flags])).toMatchObject({
       code: 3,
       stderr:
         "billonce: The database role has no permission for this on the journal's tables. Writes need SELECT, INSERT, UPDATE and DELETE. This call sent nothing.\n",
     })
+
     await owner.query('ALTER ROLE viewer SET default_transaction_read_only = on')
     expect(jsonLines((await run(['show', 'charge:order-waiting', '--json'])).stdout)[0]).toMatchObject({
       state: 'pending',
@@ -166,8 +174,10 @@ describe('a PostgreSQL journal with entries', { tags: 'full' }, () => {
     })
     expect((await run(['cancel', 'charge:order-waiting'])).stdout).toContain('is now canceled')
     expect((await run(['cancel', 'charge:order-991'])).code).toBe(5)
+
     const pruned = await run(['prune', '--final-days', '0', '--usage-days', '0', '--json'])
     expect(jsonLines(pruned.stdout)[0]).toMatchObject({ bodies: 6, operations: 2 })
+
     const { rows } = await owner.query(`SELECT operation_id, state, is_lean FROM ${schema}.pay_entries ORDER BY id`)
     expect(rows).toContainEqual({ operation_id: 'order-recorded', state: 'succeeded', is_lean: true })
     expect(rows).toContainEqual({ operation_id: 'order-waiting', state: 'canceled', is_lean: true })
@@ -179,6 +189,7 @@ test("resume does not wait for a meter's open batch", async () => {
   const fakeApi = createFakeApi()
   const running = await startServer(fakeApi)
   const billing = createBillingClient({ baseUrl: running.url, scope: 'org_42/live', journal })
+
   try {
     await meter(billing, 'soon', { flushEveryMs: 3_600_000 }).add()
     await meter(billing, 'later', { flushEveryMs: 36_000_000 }).add()
@@ -218,6 +229,7 @@ describe('sending from a PostgreSQL journal', () => {
         throw new Error('logged out')
       },
     })
+
     for (const [operationId, more] of [
       ['order-1', {}],
       ['order-2', { paymentMethod: 'pm_declined' }],
@@ -228,12 +240,15 @@ describe('sending from a PostgreSQL journal', () => {
     await billing.close()
     const resumed = await run(['resume', ...credentials, '--json'], { env })
     expect(jsonLines(resumed.stdout)[0]).toMatchObject({ total: 3, succeeded: 1, rejected: 1, accepted: 1 })
+
     const again = await run(['resume', ...credentials], { env })
     expect(again.stdout).toContain('Nothing to send')
+
     const config = join(import.meta.dirname, 'programs/look-up.ts')
     const reconciled = await run(['reconcile', '--config', config, '--json'])
     expect(jsonLines(reconciled.stdout)[0]).toMatchObject({ total: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(2)
+
     const retried = await run(['retry', 'charge:order-2', ...credentials, '--json'], { env })
     expect(jsonLines(retried.stdout)[0]).toMatchObject({ operationId: 'order-2', revision: 2, state: 'rejected' })
     expect(fakeApi.ledger.effects).toHaveLength(2)
@@ -250,6 +265,7 @@ describe('locating the journal', { tags: 'full' }, () => {
   test('falls back to an SQLite file that an older version named after the URL', { tags: 'full' }, async () => {
     const folder = temporaryFolder()
     const address = addressOf('postgres')
+
     await makeJournal(folder.file(address))
     const options = { env: { BILLONCE_JOURNAL: address }, cwd: folder.path }
     const old = await runWithoutLeaks(['list', '--json', '--schema', 'elsewhere'], options)
@@ -257,6 +273,7 @@ describe('locating the journal', { tags: 'full' }, () => {
     expect(jsonLines(old.stderr)).toEqual([
       { warning: expect.stringMatching(/a journal at .*until you move it/) as string },
     ])
+
     const database = await runWithoutLeaks(['list', '--json', '--schema', schema, '--prefix', 'pay_'], options)
     expect(database).toMatchObject({ code: 0, stdout: '', stderr: expect.stringContaining('open entries') as string })
     folder.remove()
@@ -266,6 +283,7 @@ describe('locating the journal', { tags: 'full' }, () => {
     const { hostname, port, pathname } = new URL(server.url)
     const env = { PGHOST: hostname, PGPORT: port, PGUSER: ROLE, PGPASSWORD: PASSWORD, PGDATABASE: pathname.slice(1) }
     const args = ['stats', '--json', '--schema', schema, '--prefix', 'pay_', '--journal']
+
     for (const address of ['postgres://', `postgresql:///${pathname.slice(1)}`]) {
       expect(await runWithoutLeaks([...args, address], { env })).toMatchObject({ code: 0, stderr: '' })
     }
@@ -280,12 +298,14 @@ describe('locating the journal', { tags: 'full' }, () => {
 
   test.each(COMMANDS.map((args) => [args]))('%s does not create a missing journal', async (args) => {
     const address = addressOf('postgres')
+
     const ended = await billonce([...args, '--journal', address, '--schema', 'elsewhere'])
     expect(ended).toMatchObject({ code: 3, stdout: '' })
     expect(ended.stderr).toMatch(
       /^billonce: There is no journal in the database \w+ at [\w.]+:\d+: it has no table elsewhere\.billonce_entries\. Nothing was created\. If the tables have another schema or prefix, pass --schema and --prefix\.\n$/,
     )
     expect(ended.stderr).not.toContain('hunter2')
+
     const { rows } = await owner.query(`SELECT FROM pg_namespace WHERE nspname = 'elsewhere'`)
     expect(rows).toEqual([])
   })
@@ -331,6 +351,7 @@ describe('an unusable database', { tags: 'full' }, () => {
   }
   test.each(Object.keys(FAULTS))('reports %s in one line and exits with 3', async (name) => {
     const [fault, says, how] = FAULTS[name]!
+
     await how()
     for (const args of [['list'], ['cancel', 'charge:order-waiting']]) {
       const inWords = await run(args)
@@ -345,6 +366,7 @@ describe('an unusable database', { tags: 'full' }, () => {
   test.each(COMMANDS.map((args) => [args]))('%s reports a refused connection in one line', async (args) => {
     const flags = ['--journal', addressOf(ROLE, 'postgres://127.0.0.1:1/app')]
     const both = [runWithoutLeaks([...args, ...flags]), runWithoutLeaks([...args, ...flags, '--json'])]
+
     for (const { code, stdout, stderr } of await Promise.all(both)) {
       expect({ code, stdout }).toEqual({ code: 3, stdout: '' })
       expect(stderr).toContain(
@@ -357,6 +379,7 @@ describe('an unusable database', { tags: 'full' }, () => {
   test('reports a missing database and a failed authentication', async () => {
     const url = new URL(server.url)
     url.pathname = '/nowhere'
+
     expect(await runWithoutLeaks(['list', '--journal', addressOf(ROLE, url.href)])).toMatchObject({
       code: 3,
       stderr: expect.stringMatching(/There is no such database \(PostgreSQL error 3D000\)\.\n$/) as string,
@@ -457,6 +480,7 @@ test('exits even if the config module leaves its pool open', { tags: 'full' }, a
     program: fromSource,
   })
   const late = new Promise<string>((resolve) => setTimeout(() => resolve('still there'), 20_000).unref())
+
   expect(await Promise.race([child, late])).toEqual({
     code: 0,
     stdout: '',
@@ -468,6 +492,7 @@ describe.runIf(isOurServer)('a server with fsync off', () => {
   test('allows reads but rejects writes when fsync is off', { tags: 'full' }, async () => {
     const careless = await startPostgres(['fsync=off'])
     const pool = new pg.Pool({ connectionString: careless.url })
+
     try {
       const made = postgresJournal({ pool, allowFsyncOff: true })
       await makeJournal(made)
@@ -485,8 +510,10 @@ describe.runIf(isOurServer)('a server with fsync off', () => {
 
 test('`webhooks` lists failing events and creates no tables', async () => {
   const args = ['webhooks', '--journal', addressOf('viewer'), '--schema', schema, '--prefix', 'pay_']
+
   const missing = await runWithoutLeaks(args)
   expect([missing.code, missing.stderr]).toEqual([3, expect.stringContaining('There is no inbox in')])
+
   const inbox = createInbox({ pool: owner, schema, prefix: 'pay_', onError: () => {} })
   const read = (): readonly [{ id: string; event: object }] => [{ id: 'evt_1', event: {} }]
   const endpoint = inbox.events({ name: 'mail', read }, () => {
@@ -495,10 +522,12 @@ test('`webhooks` lists failing events and creates no tables', async () => {
   await endpoint(new Request('https://shop.example/hooks', { method: 'POST' }), { account: 'our-shop' })
   await owner.query(`GRANT SELECT ON ALL TABLES IN SCHEMA ${schema} TO viewer`)
   expect(await runWithoutLeaks(args)).toMatchObject({ code: 0, stdout: '', stderr: 'No webhook has failed.\n' })
+
   await inbox.resume()
   const listed = await runWithoutLeaks([...args, '--exit-code'])
   expect([listed.code, listed.stdout]).toEqual([1, expect.stringMatching(/mail +evt_1 +our-shop +1 .*no such user/)])
   expect(jsonLines((await runWithoutLeaks([...args, '--json'])).stdout)).toMatchObject([{ id: 'evt_1', attempts: 1 }])
+
   const file = await billonce(['webhooks', '--journal', 'journal.sqlite'])
   expect([file.code, file.stderr]).toEqual([2, expect.stringContaining('Pass the database URL with --journal')])
 })
@@ -507,6 +536,7 @@ test('`webhooks rerun` makes a finished event run again', async () => {
   const inbox = createInbox({ pool: owner, schema, prefix: 'again_' })
   const seen: string[] = []
   const endpoint = inbox.events({ name: 'mail', read: () => [{ id: 'evt_1', event: {} }] }, ({ id }) => seen.push(id))
+
   await endpoint(new Request('https://shop.example/hooks', { method: 'POST' }), { account: 'our-shop' })
   await inbox.resume()
   const rerun = async (id: string, address: string): Promise<unknown> => {
@@ -516,6 +546,7 @@ test('`webhooks rerun` makes a finished event run again', async () => {
   expect(await rerun('evt_1', addressOf('viewer'))).toBe(3)
   expect(await rerun('evt_2', server.url)).toBe(4)
   expect(await rerun('evt_1', server.url)).toBe(0)
+
   await inbox.resume()
   expect(seen).toEqual(['evt_1', 'evt_1'])
 })

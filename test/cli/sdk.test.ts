@@ -13,6 +13,7 @@ test('`show`, `resume` and `retry` explain that only the application sends SDK r
   const path = folder.file('journal.sqlite')
   const journal = sqliteJournal({ path })
   const credentials = { authorization: 'Bearer sk_test_1' }
+
   for (const status of [402, 429, 502]) {
     const provider = (): Promise<Response> =>
       Promise.resolve(Response.json({ error: { type: 'api_error' } }, { status }))
@@ -64,10 +65,12 @@ test.for([
     fetch: async () => Response.json({ pspReference: 'PSP1', resultCode }),
   })
   const headers = { ...credentials, 'idempotency-key': 'order-1', 'content-type': 'application/json' }
+
   await fetch('https://adyen.test/v71/payments', { method: 'POST', headers, body: '{}' })
   await billing.close()
   await journal.close()
   expect((await billonce(['export', '--journal', path])).stdout).toContain(`,${state},${resultCode},`)
+
   const { stdout } = await billonce(['show', 'order-1', '--journal', path])
   expect(stdout).toContain(`${state}  ${resultCode}`)
   expect(stdout).not.toContain('It took effect')

@@ -69,6 +69,7 @@ async function charge(names: readonly string[]): Promise<void> {
 describe('resume', () => {
   test('sends pending entries once, with credentials from --header-env', async () => {
     await leavePending(['order-1', 'order-2'])
+
     const { code, stdout, stderr } = await run(['resume', '--header-env', 'BILLING_AUTH', '--json'])
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     expect(jsonLines(stdout)).toEqual([
@@ -82,6 +83,7 @@ describe('resume', () => {
       }),
     ])
     expect(fakeApi.ledger.effects).toHaveLength(2)
+
     const again = await run(['resume', '--header-env', 'BILLING_AUTH'])
     expect(again).toMatchObject({ code: 0, stdout: 'Nothing to send: no entry is pending or sending.\n' })
     expect(fakeApi.ledger.requests).toHaveLength(2)
@@ -89,6 +91,7 @@ describe('resume', () => {
 
   test('exits with 1 and reports the entries that are still waiting', async () => {
     await leavePending(['order-1'])
+
     // The server rejects this token with 401, so the entry stays pending.
     const { code, stdout, stderr } = await run(['resume', '--header', 'authorization: Bearer wrong'])
     expect(code).toBe(1)
@@ -100,6 +103,7 @@ describe('resume', () => {
 
   test('requires --scope for credentials without a scope if the journal has several', async () => {
     await leavePending(['order-1'])
+
     await leavePending(['order-2'], { scope: 'org_7/live' })
     const refused = await run(['resume', '--header-env', 'BILLING_AUTH'])
     expect(refused.code).toBe(2)
@@ -107,6 +111,7 @@ describe('resume', () => {
       /the wrong account is not billed[\s\S]*--scope org_42\/live[\s\S]*--scope org_7\/live/,
     )
     expect(fakeApi.ledger.requests).toHaveLength(0)
+
     const one = await run(['resume', '--header-env', 'BILLING_AUTH', '--scope', 'org_7/live', '--json'])
     expect(jsonLines(one.stdout)[0]).toMatchObject({ total: 1, succeeded: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -114,12 +119,14 @@ describe('resume', () => {
 
   test("does not send another scope's entries with scoped credentials", async () => {
     await leavePending(['order-1'])
+
     await leavePending(['order-2'], { scope: 'org_7/live' })
     const file = folder.file('credentials.json')
     writeFileSync(file, JSON.stringify({ scope: 'org_42/live', headers: { authorization: `Bearer ${TOKEN}` } }))
     const { code, stdout } = await run(['resume', '--credentials-file', file, '--json'])
     expect(code).toBe(1)
     expect(jsonLines(stdout)[0]).toMatchObject({ total: 2, succeeded: 1, waiting: 1 })
+
     const states = jsonLines((await run(['list', '--state', 'pending', '--json'])).stdout)
     expect(states).toEqual([expect.objectContaining({ scope: 'org_7/live', reason: 'other-login' })])
   })
@@ -152,6 +159,7 @@ describe('resume', () => {
   test('sends the custom writes of a described API, and explains a response that is not understood', async () => {
     const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
     const billing = createBillingClient({ ...ownApi.options, baseUrl: server.url, scope: 'org_42/live', journal })
+
     for (const price of [450, 1]) await billing.write(ownApi.sale, { price }, { operationId: `cart-${price}` })
     await billing.close()
     await journal.close()
@@ -190,6 +198,7 @@ describe('resume', () => {
     { tags: 'full' },
     async () => {
       fakeApi.faults.add(stall())
+
       await leavePending(['order-1'])
       const child = spawn(
         process.execPath,
@@ -198,6 +207,7 @@ describe('resume', () => {
       )
       const ended = once(child, 'close')
       await expect.poll(() => fakeApi.ledger.requests.length, { timeout: 20_000 }).toBe(1)
+
       child.kill('SIGINT')
       await once(child.stderr, 'data')
       child.kill('SIGINT')
@@ -242,6 +252,7 @@ describe('credentials are sent to only one endpoint', () => {
 
   test('requires --endpoint if the journal has several endpoints', async () => {
     await leavePending(['order-1'])
+
     await leavePending(['order-2'], { baseUrl: otherServer.url })
     const credentials = ['--credentials-file', file({ scope: 'org_42/live' })]
     const refused = await run(['resume', ...credentials])
@@ -249,6 +260,7 @@ describe('credentials are sent to only one endpoint', () => {
     expect(refused.stderr).toContain(`--scope org_42/live --endpoint ${server.url}/`)
     expect(refused.stderr).toContain(`--scope org_42/live --endpoint ${otherServer.url}/`)
     expect(requests()).toEqual([0, 0])
+
     const json = JSON.parse((await run(['resume', ...credentials, '--json'])).stderr) as { error: object }
     expect(json.error).toMatchObject({
       groups: [{ endpoint: `${server.url}/` }, { endpoint: `${otherServer.url}/` }],
@@ -305,6 +317,7 @@ describe('credentials are sent to only one endpoint', () => {
     other.faults.add(
       status(400, { times: 1, body: { error: { code: 'no', message: 'no' } }, contentType: 'application/json' }),
     )
+
     await charge(['order-1'])
     await leavePending(['order-2'], {
       baseUrl: otherServer.url,
@@ -314,6 +327,7 @@ describe('credentials are sent to only one endpoint', () => {
     const retry = ['retry', 'charge:order-2']
     const before = requests()
     expect((await run([...retry, '--header-env', 'BILLING_AUTH'])).code).toBe(2)
+
     const env = { BASE_URL: server.url, TOKEN }
     const config = join(repositoryRoot, 'test/cli/programs/config.ts')
     expect(await run([...retry, '--config', config], env)).toMatchObject({
@@ -350,6 +364,7 @@ describe('reconcile', () => {
 
   test('settles entries with a custom lookUp, and reports why the others stay unknown', { tags: 'full' }, async () => {
     const { code, stdout, stderr } = await run(['reconcile', '--config', lookUp, '--json'])
+
     expect(code).toBe(1)
     expect(stderr).toBe('')
     expect(jsonLines(stdout)).toEqual([
@@ -367,6 +382,7 @@ describe('reconcile', () => {
         ]) as unknown[],
       }),
     ])
+
     const text = await run(['reconcile', '--config', lookUp])
     expect(text.code).toBe(1)
     expect(text.stdout).toMatch(/3 entries need attention:\nSTATE/)
@@ -374,6 +390,7 @@ describe('reconcile', () => {
 
   test("settles entries with the dialect's look-up over HTTP", async () => {
     const asked: (string | undefined)[] = []
+
     // The fake server has no look-up route, so replace it with a server on the same port that does.
     await server.close()
     const provider = createServer((request, response) => {
@@ -410,11 +427,13 @@ describe('retry', () => {
         contentType: 'application/json',
       }),
     )
+
     await charge(['order-1'])
     expect(jsonLines((await run(['list', '--json'])).stdout)[0]).toMatchObject({
       state: 'rejected',
       reason: 'bad_deploy',
     })
+
     const refused = await run(['retry', 'charge:order-1', '--header-env', 'BILLING_AUTH', '--json'])
     expect(refused.code).toBe(5)
     expect(JSON.parse(refused.stderr)).toMatchObject({
@@ -424,12 +443,15 @@ describe('retry', () => {
         message: expect.stringContaining('not applied') as string,
       },
     })
+
     await run(['evidence', 'charge:order-1', '--not-applied', '--by', 'Ada', '--why', 'not there'])
     const done = await run(['retry', 'charge:order-1', '--header-env', 'BILLING_AUTH'])
     expect(done).toMatchObject({ code: 0, stdout: expect.stringContaining('revision 2 is now succeeded') as string })
     expect(fakeApi.ledger.effects).toHaveLength(1)
+
     const twice = await run(['retry', 'charge:order-1', '--header-env', 'BILLING_AUTH'])
     expect(twice.code).toBe(5)
+
     const shown = await run(['show', 'charge:order-1'])
     expect(shown.stdout).toMatch(/Revisions\n1 +rejected[^\n]*\n2 +succeeded/)
   })

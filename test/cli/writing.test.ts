@@ -26,6 +26,7 @@ const decision = ['--by', 'ana', '--why', 'seen in the dashboard'] as const
 describe('the `evidence` command', () => {
   test('a manual decision settles an unknown entry and stores who decided and why', async () => {
     const receipt = '{"id":"ch_1","amount":450,"currency":"eur"}'
+
     const { code, stdout } = await run([
       'evidence',
       'charge:order-recorded',
@@ -38,6 +39,7 @@ describe('the `evidence` command', () => {
       code: 0,
       stdout: 'charge:order-recorded revision 1 is now succeeded, receipt ch_1.\n',
     })
+
     const after = await stateOf('charge:order-recorded')
     expect(after).toMatchObject({
       state: 'succeeded',
@@ -66,14 +68,17 @@ describe('the `evidence` command', () => {
 
   test('rejects a mismatching receipt and a premature --not-applied, and changes nothing', async () => {
     const wrong = '{"id":"ch_1","amount":1,"currency":"eur"}'
+
     const other = await run(['evidence', 'charge:order-recorded', '--applied', '--receipt', wrong, ...decision])
     expect(other.code).toBe(5)
     expect(other.stderr).toContain('does not match the request')
+
     const early = await run(['evidence', 'charge:order-gateway', '--not-applied', ...decision, '--json'])
     expect(early.code).toBe(5)
     expect(JSON.parse(early.stderr)).toMatchObject({
       error: { code: 'ERR_EVIDENCE_REFUSED', reason: 'too-soon', retryAfterMs: expect.any(Number) as number },
     })
+
     const pending = await run(['evidence', 'charge:order-waiting', '--not-applied', ...decision])
     expect(pending.code).toBe(5)
     expect(await stateOf('charge:order-recorded')).toMatchObject({ state: 'unknown', evidence: [] })
@@ -135,14 +140,18 @@ describe('cancel', () => {
 describe('prune', () => {
   test('--dry-run reports the same counts as a real prune, and deletes nothing', async () => {
     const args = ['prune', '--final-days', '0', '--usage-days', '0', '--json']
+
     const dry = jsonLines((await run([...args, '--dry-run'])).stdout)[0]
     expect(jsonLines((await run(['list', '--json'])).stdout)).toHaveLength(13)
+
     const real = jsonLines((await run(args)).stdout)[0]
     expect(dry).toMatchObject({ dryRun: true, bodies: 4, operations: 2 })
     expect(real).toEqual({ ...dry, dryRun: false })
+
     // A contradicted entry keeps its body, which is needed to decide it.
     const twice = await run(['show', 'charge:order-twice', '--body', '--json'])
     expect(jsonLines(twice.stdout)[0]?.['body']).toContain('450')
+
     const pruned = await run(['show', 'charge:order-991', '--body'])
     expect(pruned.stdout).toContain('no longer kept')
     expect((await run(['export', '--operation', 'order-991'])).stdout).toContain('succeeded,,450,eur,,ch_')

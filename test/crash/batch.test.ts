@@ -40,6 +40,7 @@ test('bills every event once when the worker is repeatedly killed mid-batch', as
   const isOnTheWire = ({ kind, sent }: LedgerRequest): boolean => kind === 'batch' && sent === undefined
   const children: ChildProcess[] = []
   let batchesKilled = 0
+
   try {
     for (let kill = 0; kill < KILLS; kill += 1) {
       const next = 1 + Math.max(0, ...said(log, 'begun'))

@@ -17,6 +17,7 @@ async function setUp() {
 
 test('the same try at both servers makes one payment, and both report it', { tags: 'full' }, async () => {
   const { provider, start } = await setUp()
+
   const servers = await Promise.all([start(true), start(false)])
   const results = { tok_ok: '200 succeeded', tok_declined: '402 insufficient_funds', tok_3ds: '200 requires_action' }
   for (let round = 0; round < 15; round += 1) {
@@ -75,6 +76,7 @@ test('racing tries charge and ship each order once, and a paid order never gets 
 
 test('the other server finishes the try of one that was killed before the response', { tags: 'full' }, async () => {
   const { provider, start } = await setUp()
+
   const [first, second] = await Promise.all([start(false), start(false)])
   void provider.dropNext('response').then(first.kill)
   await expect(first.pay(ORDER, 'tok_ok')).rejects.toThrow('fetch failed')
@@ -96,9 +98,11 @@ test('start() finds a challenge that the other server stored before', { tags: 'f
 test('a running start() finds the challenge of the other server within two minutes', { tags: 'long' }, async () => {
   const { provider, start } = await setUp()
   const running = await start(true)
+
   await running.find(ORDER)
   const other = await start(false)
   expect(await other.pay(ORDER, 'tok_3ds')).toBe('200 requires_action')
+
   await other.kill()
   provider.confirm(ORDER)
   await expect.poll(() => provider.parcels, { timeout: 120_000 }).toEqual([ORDER])

@@ -85,6 +85,7 @@ test('charges every order once when two of four workers are killed', async () =>
   const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1, probability: 0.1 })] })
   await using http = await startServer(fakeApi)
   const workers = [0, 1, 2, 3].map((index) => startWorker(http.url, half(index)))
+
   await Promise.all(workers.map(({ begun }) => begun))
   await until(() => fakeApi.ledger.effects.length > OPERATIONS / 8)
   workers[0]?.kill()
@@ -106,6 +107,7 @@ test.skipIf(!isOurServer)(
     const fakeApi = createFakeApi()
     await using http = await startServer(fakeApi)
     const workers = [0, 1, 2, 3].map((index) => startWorker(http.url, half(index)))
+
     await Promise.all(workers.map(({ begun }) => begun))
     for (const part of [8, 3]) {
       await until(() => fakeApi.ledger.effects.length > OPERATIONS / part)

@@ -39,6 +39,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
 
   test('racing clicks get one form for each price, also after the cart has changed back', async () => {
     const { provider, amounts, clickAll, listSessions, listAlerts } = await setUp()
+
     await Promise.all(
       ORDERS.map(async (order) => {
         for (const amount of [AMOUNT, OTHER_AMOUNT, AMOUNT]) {
@@ -54,6 +55,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
   test('a cart that changes during the clicks gets one form for each price', { tags: 'full' }, async () => {
     const { provider, amounts, handedOut, clickAll, listSessions, listStored } = await setUp()
     const prices = [AMOUNT, OTHER_AMOUNT]
+
     await Promise.all(
       ORDERS.map(async (order, index) => {
         const racing: Promise<string[]>[] = []
@@ -78,6 +80,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
 
   test('paying an old and a new form runs the handler for both, and raises paid-twice', { tags: 'full' }, async () => {
     const { provider, amounts, parcels, servers, clickAll, listAlerts } = await setUp()
+
     for (const order of ORDERS) {
       await clickAll(order, AMOUNT)
       amounts.set(order, OTHER_AMOUNT)
@@ -106,13 +109,16 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
 
   test('the other server hands out a form after one was killed before the response', { tags: 'full' }, async () => {
     const { provider, parcels, handedOut, start } = await openShopOnPostgres(name)
+
     const [first, second] = await Promise.all([start(), start()])
     provider.nextPosts.push((forward) => first.kill().then(forward))
     await expect(first.click('click-1')).rejects.toThrow('fetch failed')
     expect(await second.click('click-1')).toMatch(name === 'razorpay' ? '422 not-possible' : /^form /)
+
     const response = await second.click('click-2')
     const { id } = provider.latest
     expect(response).toBe(`form ${id}`)
+
     provider.pay()
     expect(await second.sendWebhook(ORDER)).toBe('succeeded')
     expect([parcels, [...handedOut]]).toEqual([[id], [id]])

@@ -138,6 +138,7 @@ export function testPrunedForms(open: () => ReturnType<typeof openShop>): void {
   test('a pruned form that is paid with another amount ends as unknown', { tags: 'full' }, async () => {
     const { provider, parcels, server, listAlerts, listStored } = await abandonForm()
     provider.capture(provider.latest, AMOUNT - 100)
+
     expect([await server.sendWebhook(), await server.sendWebhook()]).toEqual(['unknown', 'unknown'])
     expect(await server.find()).toMatch(/checking$/)
     expect([parcels, await listStored(), await listAlerts()]).toEqual([

@@ -90,11 +90,14 @@ test.each(momentsOfRun)('applies each operation once after the worker dies at %s
     faults: [loseResponse({ attempt: 1, kind: 'usage' }), status(503, { attempt: 1, kind: 'credits' })],
   })
   await using server = await startServer(fakeApi)
+
   const first = await work(server.url, 3, { dieAt })
   expect(first).toEqual({ isDone: false, signal: SELF_KILL_SIGNAL })
+
   const second = await work(server.url, 3)
   expect(second).toEqual({ isDone: true, signal: null })
   expectEachOnce(fakeApi, 3)
+
   // All results are stored now, so a third run sends nothing.
   const before = fakeApi.ledger.requests.length
   expect(await work(server.url, 3)).toEqual({ isDone: true, signal: null })
@@ -129,6 +132,7 @@ test(
     })
     await using server = await startServer(fakeApi)
     let kills = 0
+
     for (let run = 0; run < 12; run += 1) {
       const { isDone } = await work(server.url, 60, { killAfterMs: 250 + run * 40, hasHandler: true })
       if (isDone) break

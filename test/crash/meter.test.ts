@@ -30,6 +30,7 @@ test('reports every count once when the meter process is repeatedly killed', asy
   const fakeApi = createFakeApi({ faults: [loseResponse({ probability: 0.2, seed: 5 })] })
   const server = await startServer(fakeApi)
   const said = { begun: 0, counted: 0 }
+
   try {
     for (let kill = 0; kill < KILLS; kill += 1) {
       const child = spawn(process.execPath, [...nodeArguments, program, path, server.url], {

@@ -24,6 +24,7 @@ test.each(casesOfRun([500, 100, 250, 350, 650, 800]))(
     const stripe = createStripe({ latencyMs: 300 })
     const server = await startServer(stripe)
     const folder = mkdtempSync(join(tmpdir(), 'billonce-shop-'))
+
     const port = String(await findFreePort())
     const start = async (): Promise<ChildProcess> => {
       const args = [...nodeArguments, program, join(folder, 'journal.sqlite'), server.url, port]

@@ -27,6 +27,7 @@ test(`reports ${EVENTS} events to Stripe once each across four kills`, { timeout
   const args = [...nodeArguments, program, join(folder, 'journal.sqlite'), server.url, String(EVENTS)]
   let worker: ChildProcess | undefined
   const { usage, requests } = stripe.ledger
+
   try {
     for (let kill = 1; kill <= 4; kill += 1) {
       worker = spawn(process.execPath, args, { stdio: 'inherit' })

@@ -55,8 +55,10 @@ describe.for([
   test('ships at the webhook after a failed attempt, and once', async () => {
     const { provider, shop, notify } = await openForm()
     provider.failAttempt()
+
     await notify()
     expect(shop.parcels).toEqual([])
+
     await advanceTime(3000)
     provider.pay()
     expect([await notify(), await notify()]).toEqual([200, 200])
@@ -74,7 +76,9 @@ describe.for([
     const { provider, shop, notify } = await openForm()
     provider.pay()
     provider.onGet = respondWith(503)
+
     expect(await notify()).toBe(503)
+
     await advanceTime(3000)
     provider.onGet = undefined
     expect(await notify()).toBe(200)
@@ -93,6 +97,7 @@ describe.for([
     const { provider, shop, click, notify } = await openForm()
     const old = provider.latest
     shop.updateOrder('amount = 2500')
+
     await click()
     for (const form of [provider.latest, old]) {
       provider.pay(form)
@@ -106,6 +111,7 @@ describe.for([
     const { provider, shop, click, notify } = await openForm()
     shop.updateOrder('amount = 2500')
     provider.nextPosts.push(loseResponse)
+
     await click()
     await click()
     provider.pay()
@@ -132,6 +138,7 @@ describe("Razorpay's webhook", () => {
   ] as const)('reports a payment that older code began, with %s', async ([, notes]) => {
     const provider = new FakeRazorpay()
     const shop = await startShop(provider, SHOPS.razorpay)
+
     await openPage(shop.app).pay('hosted')
     await provider.fetch(`${provider.baseUrl}/v1/orders`, {
       method: 'POST',
@@ -151,6 +158,7 @@ test("Paystack's old handler passes on only the events that it has accepted", as
     new Response(await request.text(), { status: statuses.shift() ?? 500 })
   const shop = await startShop(provider, SHOPS.paystack, { globals: { handleOldWebhook } })
   const page = openPage(shop.app)
+
   await page.pay('hosted')
   page.close()
   provider.pay()
@@ -190,6 +198,7 @@ describe("another provider's webhook", () => {
   test('ships once, after asking for the event again in an outage', async () => {
     const { cards, shop, reports, fetch, notify } = await setUp(ORDER)
     const page = openPage(shop.app)
+
     await page.pay('challenge')
     page.close()
     cards.finish('captured')
@@ -244,11 +253,14 @@ describe('another provider', () => {
 
   test('ships an authorization only once it is captured', async () => {
     const { cards, shop, page } = await setUp()
+
     expect(await page.pay('challenge')).toMatchObject({ url: 'https://bank.test/pay_1' })
+
     page.close()
     cards.finish('authorized')
     await advanceTime(2 * MINUTE_MS)
     expect(shop.parcels).toEqual([])
+
     cards.finish('captured')
     await advanceTime(2 * MINUTE_MS)
     await expectShippedOnce(shop)
@@ -324,12 +336,14 @@ describe('a backend written from the contract', () => {
   test('charges once through a changed price, a decline, 3-D Secure and a second device', async () => {
     const { app, order } = createBackend()
     const page = openPage(app, '991')
+
     await advanceTime(1000)
     expect(page.getState().status).toBe('unpaid')
     expect((await page.pay('good', 4000)).code).toBe('price-changed')
     expect((await page.pay('declined', 5000)).status).toBe('declined')
     expect(await page.pay('challenge', 5000)).toMatchObject({ url: 'https://bank.example/3ds' })
     expect((await openPage(app, '991').pay('good', 5000)).status).toBe('action-required')
+
     order.state = 'is paid'
     await advanceTime(MINUTE_MS)
     expect(page.getState()).toMatchObject({ status: 'paid', amount: 5000 })

@@ -21,6 +21,7 @@ test.for(['no', 'an expired'])('moves an order with %s try', async (kind) => {
 
 test.for(['open', 'paid', 'unreachable'])('keeps an order whose try is %s at the old provider', async (state) => {
   const { old, next, move, parcels } = setUp()
+
   await old.click()
   if (state === 'paid') old.fake.pay()
   if (state === 'unreachable') old.fake.onGet = respondWith(503)
@@ -36,6 +37,7 @@ test('without a new scope, an order with an earlier try is locked, and the log l
   const log = vi.spyOn(console, 'error').mockImplementation(() => {})
   onTestFinished(() => log.mockRestore())
   const { old, next, move } = setUp('shop')
+
   await old.click()
   old.fake.expire()
   await move()

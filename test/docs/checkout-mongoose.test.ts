@@ -31,6 +31,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
   describe(`on ${version}`, { tags: 'full' }, () => {
     test('charges once for two devices, and ships when a failed handler is repeated', async () => {
       const { razorpay, shop, click, pay, billing } = await openShop(version)
+
       await Promise.all([click(), click()])
       shop.shipOrder.mockRejectedValueOnce(new Error('The warehouse is down.'))
       await pay('order_1')
@@ -65,6 +66,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
 
     test('holds a second payment, even at the right price', async () => {
       const { shop, click, pay, update } = await openShop(version)
+
       await click()
       await update({ amount: 2500 })
       await click({ amount: 2500 })
@@ -77,6 +79,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
 
     test('stores an unknown payment, unless it has paid an order', async () => {
       const { razorpay, UnknownPayment, pay, update } = await openShop(version)
+
       await update({ paidBy: 'order_1' })
       for (const id of ['order_1', 'order_2']) {
         await razorpay.fetch(`${razorpay.baseUrl}/v1/orders`, {
@@ -91,6 +94,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
 
     test('starts no payment for a stranger, a wrong ID or price, or a canceled order', async () => {
       const { razorpay, click, update } = await openShop(version)
+
       for (const wrong of [
         { user: 'bob' },
         { user: '' },
@@ -107,6 +111,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
     test('marks the order with a durable write concern', async () => {
       const { mongoose, click, pay } = await openShop(version)
       const { db } = mongoose.connection
+
       await click()
       await db.command({ profile: 2 })
       await pay('order_1')

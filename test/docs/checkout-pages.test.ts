@@ -91,6 +91,7 @@ test('the React page charges once', async () => {
   vi.stubGlobal('useStripe', () => Reflect.get(globalThis, 'stripe'))
   vi.stubGlobal('useElements', () => Reflect.get(globalThis, 'elements'))
   type Page = { OrderPage: FunctionComponent<{ order: string; amount: number }> }
+
   const { OrderPage } = await load<Page>('docs/stripe.md', 'tsx', 'OrderPage')
   const root = createRoot(find('main'))
   onTestFinished(() => root.unmount())
@@ -145,6 +146,7 @@ test('the page without a framework charges once', async () => {
   vi.stubGlobal('output', find('output'))
   vi.stubGlobal('createToken', createToken)
   vi.stubGlobal('order', { id: 'order-991', amount: 4800, currency: 'eur' })
+
   await load('docs/browser-checkout.md', 'ts', 'createPaymentStore', 'createToken')
   await runCheckout()
   expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
@@ -152,6 +154,7 @@ test('the page without a framework charges once', async () => {
 
 test('the Vue composable pays, and follows a change of the order', async () => {
   type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
+
   const { usePayment } = await load<Page>('docs/checkout-page.md', 'ts', 'usePayment')
   // The page without a framework never unsubscribes from order-991, and stores of one order share their state.
   shop.orders.set('order-993', { amount: 5000, currency: 'eur' })
@@ -167,6 +170,7 @@ test('the Vue composable pays, and follows a change of the order', async () => {
   onTestFinished(() => app.unmount())
   find('button').click()
   await expectMessage('paid')
+
   shop.orders.set('order-992', { amount: 5000, currency: 'eur' })
   order.value = 'order-992'
   await expectMessage('unpaid')
@@ -269,6 +273,7 @@ describe("a guest's token", () => {
   test('starts no payment, and reads no other order', async () => {
     const { getOrderUrl } = await openGuestShop()
     const token = new URL(getOrderUrl('guest-3')).searchParams.get('token')!
+
     const responses = await Promise.all([
       postCard('guest-3', 'pm_card_visa', { 'x-order-token': token }),
       shop.ask('charges/guest-4', { headers: { 'x-order-token': token } }),

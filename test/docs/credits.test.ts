@@ -188,13 +188,16 @@ test('a week of packs and images ends with the right credits', async () => {
 describe('a reversed pack', () => {
   test('loses its share once for each refund, and gets it back if the refund fails', async () => {
     const { stripe, payPack, deliverWebhooks, getAvailable, errors } = await setUp()
+
     const payment = await payPack()
     const part = stripe.refund(payment, 250)
     await deliverWebhooks()
     await expect.poll(getAvailable).toBe(PACK * 0.75)
+
     stripe.refund(payment, 750)
     await deliverWebhooks()
     await expect.poll(getAvailable).toBe(0)
+
     stripe.settleRefund(part.id, 'failed')
     await deliverWebhooks()
     await expect.poll(getAvailable).toBe(PACK * 0.25)
@@ -206,12 +209,14 @@ describe('a reversed pack', () => {
     ['lost', -5000],
   ] as const)('is taken back during a dispute that is then %s', async (result, available) => {
     const { user, stripe, payPack, createImage, deliverWebhooks, getAvailable } = await setUp()
+
     const payment = await payPack()
     await createImage(user.id, 'first')
     const dispute = stripe.dispute(payment)
     await deliverWebhooks()
     await expect.poll(getAvailable).toBe(-5000)
     expect(await createImage(user.id, 'second')).toEqual({ status: 'insufficient', balance: -5000 })
+
     stripe.closeDispute(dispute.id, result)
     await deliverWebhooks()
     await expect.poll(getAvailable).toBe(available)
@@ -232,7 +237,9 @@ describe('a call of the AI SDK', () => {
   test('tells a user without credits why it fails, and bills each answer', async () => {
     const { user, chat, grant, getAvailable } = await setUp()
     const ask = async () => (await chat(user.id, messages, new AbortController().signal)).text()
+
     expect(await ask()).toContain('You have only 0 credits.')
+
     await grant(5000)
     for (const answers of [1, 2]) {
       expect(await ask()).toContain(models.ANSWER)
@@ -253,6 +260,7 @@ describe('a call of the AI SDK', () => {
 
 test('goodwill, free and imported credits come once, and the total leaves out what has expired', async () => {
   const { user, world, grantGoodwill, grantFreeCredits, importBalances, sumOutstanding } = await setUp()
+
   await pool.query('CREATE TABLE users (id int, balance bigint); INSERT INTO users VALUES (1, 300), (2, 40), (3, -5)')
   const before = await sumOutstanding()
   for (let run = 0; run < 2; run += 1) {
@@ -261,14 +269,17 @@ test('goodwill, free and imported credits come once, and the total leaves out wh
     await importBalances()
   }
   expect(await sumOutstanding()).toBe(before + 7340)
+
   world.aheadMs = 32 * DAY_MS
   expect(await sumOutstanding()).toBe(before + 2340)
+
   await grantFreeCredits(user.id, new Date(Date.now() + world.aheadMs))
   expect(await sumOutstanding()).toBe(before + 7340)
 })
 
 test('an order with another kind of ID is reported, instead of credited to a wrong account', async () => {
   const { credits, payments, stripe, errors, deliverWebhooks } = await setUp()
+
   const answer = await payments.checkout('order:992', {
     stripe: { line_items: [{ price: 'price_pack', quantity: 1 }] },
   })
@@ -326,7 +337,9 @@ describe('from a page', () => {
 
   test('the button works again after a top-up, and a double click pays once', async () => {
     const { render, grant, getAvailable } = await openPage()
+
     expect(render().text).toBe('Generate')
+
     for (let click = 0; click < 2; click += 1) {
       await render().onClick()
       expect(render().text).toBe('Top up, then try again')
@@ -340,9 +353,11 @@ describe('from a page', () => {
 
   test("declines an old tab's price, and cannot refund what the server has charged", async () => {
     const { user, app, billing, grant, createImage, getAvailable } = await openPage()
+
     await grant(9000)
     const outcome = await billing.consumeCredits({ amount: 300 }, { operationId: 'old' })
     expect(outcome).toMatchObject({ status: 'rejected', rejection: { code: 'wrong_price' } })
+
     await createImage(user.id, '1')
     const request = { method: 'POST', headers: { 'idempotency-key': 'k' }, body: '{"key":"image:1"}' }
     expect((await app.request('/v1/credits/refund', request)).status).toBe(200)
@@ -355,17 +370,21 @@ describe('from a page', () => {
     ['late', 'unknown', ['refund']],
   ] as const)('a dropped job costs nothing if its request was %s', async (fault, expected, kinds) => {
     const { user, app, credits, network, billing, render, dropJob, grant, getAvailable } = await openPage()
+
     await grant(1000)
     network.fault = fault
     await render().onClick()
     expect(render().text).toBe('Not confirmed yet')
+
     const outcome = (await billing.find({ kind: 'credits', operationId: 'image:cat' }))!
     expect(outcome.status).toBe(expected)
+
     network.fault = undefined
     await dropJob(outcome)
     const listKinds = async () => (await readHistory(credits, user.id)).slice(1).map(({ kind }) => kind)
     await expect.poll(listKinds, { timeout: 20_000 }).toEqual(kinds)
     for (const request of network.late) expect((await app.fetch(request)).status).toBe(402)
+
     await billing.resume()
     expect([await listKinds(), await getAvailable()]).toEqual([kinds, 1000])
   })

@@ -42,9 +42,11 @@ test('the daily run ships an order whose webhook was lost', async () => {
 
 test('the daily run repeats a handler that failed in the webhook', async () => {
   const charge = vi.fn<() => Promise<void>>().mockRejectedValue(new Error('The warehouse is down.'))
+
   const { billing, options, provider, sendEvent } = await payAndLeave({ onSettled: { charge } })
   expect(await sendEvent()).toBe(200)
   expect(charge).toHaveBeenCalledOnce()
+
   await settled(billing.close({ withinMs: 0 }))
   await advanceTime(DAY_MS)
   const cron = openShopAt('razorpay', { client: { journal: options.journal }, provider })
@@ -55,7 +57,9 @@ test('the daily run repeats a handler that failed in the webhook', async () => {
 test('a card payment without a response is left to a person after a day', async () => {
   const first = openShop()
   first.provider.onPost = loseResponse
+
   expect(await first.pay('ok')).toBe('503 checking')
+
   await settled(first.billing.close({ withinMs: 0 }))
   first.provider.onPost = undefined
   await advanceTime(DAY_MS)

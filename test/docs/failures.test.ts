@@ -75,10 +75,13 @@ test('defers a charge while connections are refused, and cancels it after 23 hou
   const { billing } = setUp({ client: { fetch: outage.fetch } })
   const hint = expect.stringMatching(/ECONNREFUSED.*baseUrl/)
   const notSent = { status: 'deferred', reason: 'not-sent', attempts: 5, hint }
+
   expect(await settled(billing.charge(coffee, options))).toMatchObject(notSent)
+
   await advanceTime(22 * HOUR_MS)
   outage.isDown = false
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
+
   outage.isDown = true
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
   await advanceTime(23 * HOUR_MS)
@@ -94,6 +97,7 @@ test('retries a lost response, a reset and a truncated body with the same reques
     resetAfter({ attempt: 3 }),
     cutBody({ attempt: 4 }),
   )
+
   const world = await chargeWith(resetBefore({ attempt: [1, 2, 3, 4, 5] }))
   expect(world.outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 5 })
   expect(await settled(world.billing.charge(coffee, options))).toMatchObject({ status: 'succeeded', attempts: 6 })
@@ -205,6 +209,7 @@ test('defers after 401, 403 or 429, unless an earlier attempt may have worked', 
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   }
+
   const { outcome } = await chargeWith(loseResponse({ attempt: 1 }), status(401, { attempt: 2 }))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'unauthorized' })
 })
@@ -230,7 +235,9 @@ test('reads "already exists" as success for usage and as unknown for a charge', 
 
 test('does not resend after the server may have forgotten the key', async () => {
   const { outcome, billing, fakeApi } = await chargeWith(loseResponse())
+
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   await advanceTime(23 * HOUR_MS)
   fakeApi.faults.clear()
   fakeApi.forgetKeys()
@@ -239,6 +246,7 @@ test('does not resend after the server may have forgotten the key', async () => 
   expect(late).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'window-over' })
   expect(fakeApi.ledger.requests).toHaveLength(length)
   expect(fakeApi.ledger.effects).toHaveLength(1)
+
   const [made] = fakeApi.ledger.effects
   const lookUp = { source: 'look-up', found: 'applied', receipt: made?.receipt ?? {} } as const
   expect(await settled(recordEvidence(billing, { key: late.key }, lookUp))).toMatchObject({ status: 'succeeded' })
@@ -257,11 +265,13 @@ test('does not resend after the clock was set back', async () => {
 test('does not treat an event older than the journal as never sent', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
   const event = { ...options, eventAtMs: Date.now() - HOUR_MS }
+
   expect(await settled(billing.charge(coffee, event))).toMatchObject({ status: 'unknown', delivery: 'continues' })
   await expect(settled(billing.cancel({ kind: 'charge', ...options }))).rejects.toMatchObject({
     code: 'ERR_NOT_CANCELABLE',
   })
   expect(await settled(billing.charge(coffee, event))).toMatchObject({ status: 'succeeded' })
+
   const older = { operationId: 'order-2', eventAtMs: Date.now() - 25 * HOUR_MS }
   expect(await settled(billing.charge(coffee, older))).toMatchObject({
     status: 'unknown',
@@ -275,9 +285,12 @@ test('cancels unsent usage that is older than the server accepts', async () => {
   const dialect = standard({ acceptanceMs: { usage: HOUR_MS } })
   const usage = { meter: 'exports', quantity: 3 }
   const { billing, fakeApi } = setUp({ client: { dialect }, fakeApi: { faults: [status(429, { request: 1 })] } })
+
   expect(await settled(billing.recordUsage(usage, options))).toMatchObject({ status: 'deferred' })
+
   fakeApi.faults.add(loseResponse({ request: [2, 3, 4, 5, 6] }))
   expect(await settled(billing.recordUsage(usage, { operationId: 'job-2' }))).toMatchObject({ status: 'unknown' })
+
   await advanceTime(HOUR_MS)
   expect(await settled(billing.resume())).toMatchObject({ total: 2, canceled: 1, succeeded: 1 })
   expect(await billing.find({ kind: 'usage', ...options })).toMatchObject({ status: 'canceled', by: 'too-late' })
@@ -290,6 +303,7 @@ test('never resends a write that has no key', async () => {
     fakeApi: { requiresKey: false, keyOf: () => undefined, faults: [loseResponse()] },
   })
   const lost = { status: 'unknown', delivery: 'ended', reason: 'takes-no-key' }
+
   expect(await settled(billing.charge(coffee, options))).toMatchObject(lost)
   expect(await settled(billing.charge(coffee, options))).toMatchObject(lost)
   expect(fakeApi.ledger.requests).toHaveLength(1)
@@ -302,6 +316,7 @@ test('does not take a 202, a 200 without a receipt or a redirect for success', a
     status(202, { attempt: 1, body: { id: 'ch_x' } }),
     status(200, { attempt: 2, body: { status: 'processing' } }),
   )
+
   const foreign = await chargeWith(status(200, { body: { ok: true } }))
   expect(foreign.outcome).toMatchObject({ status: 'unknown', delivery: 'ended', attempts: 1 })
   await expectRetried(
@@ -310,6 +325,7 @@ test('does not take a 202, a 200 without a receipt or a redirect for success', a
     status(200, { attempt: 2, body: '' }),
     redirect('https://elsewhere.test/', { attempt: 3 }),
   )
+
   const { outcome } = await chargeWith(status(404))
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'misrouted', attempts: 1 })
 })
@@ -329,6 +345,7 @@ test('does not report success for a receipt that contradicts the request', async
 test('holds the next revision while evidence contradicts the stored result', async () => {
   const { billing, fakeApi } = setUp()
   const ref = { kind: 'charge', ...options }
+
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, options))
   await settled(recordEvidence(billing, ref, { source: 'webhook', found: 'applied', receipt: { id: 'ch_9' } }))
   const next = { ...options, revision: 2 }
@@ -340,6 +357,7 @@ test('holds the next revision while evidence contradicts the stored result', asy
     contradiction: { word: 'succeeded', receipt: { id: 'ch_9' } },
   })
   expect(fakeApi.ledger.requests).toHaveLength(1)
+
   const decision = { source: 'decision', by: 'Ada', why: 'statement', found: 'not-applied' } as const
   await settled(recordEvidence(billing, ref, decision))
   expect(await settled(billing.charge(coffee, next))).toMatchObject({ status: 'succeeded', revision: 2 })

@@ -105,6 +105,7 @@ describe('Fastify', { tags: 'long', timeout: 180_000 }, () => {
       app.post('/echo', async (request) => typeof request.body)
       await app.listen({ port, host: '127.0.0.1' })
     `
+
     await run([definePayments('from.user'), findRecipe('fastify'), rest].join('\n'), async (url) => {
       const json = { method: 'POST', headers: { 'content-type': 'application/json' } }
       expect(await (await fetch(`${url}/echo`, { ...json, body: '{}' })).text()).toBe('object')
@@ -152,6 +153,7 @@ describe('NestJS', { tags: 'long', timeout: 180_000 }, () => {
       @Module({ controllers: [BillingController] }) class AppModule {}
       const app = await NestFactory.create(AppModule, { rawBody: true })
     `
+
     await run([definePayments('from.user'), program, listen].join('\n'))
   })
 })

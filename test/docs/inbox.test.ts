@@ -28,7 +28,9 @@ test('the SQLite example applies a request once', async () => {
   const fail = (): never => {
     throw new Error('no')
   }
+
   expect(() => once('ada', 'a', '{}', fail)).toThrow('no')
+
   const answer = { status: 200, answer: '{"id":"a","balance":99}' }
   expect([once('ada', 'a', '{}', work), once('ada', 'a', '{}', work)]).toEqual([answer, answer])
   expect(once('ada', 'a', '{"b":1}', work)).toMatchObject({ status: 422 })
@@ -39,6 +41,7 @@ test('the GitHub example accepts the signature from GitHub’s docs and rejects 
   // https://docs.github.com/en/webhooks/using-webhooks/validating-webhook-deliveries#testing-the-webhook-payload-validation
   process.env['GITHUB_SECRET'] = "It's a Secret to Everybody"
   const signature = 'sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17'
+
   const { github } = (await run('GITHUB_SECRET', (code) => `${code}\nexport { github }`)) as {
     github: EventSource<unknown>
   }

@@ -243,6 +243,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
 
   test('the page follows a scheduled cancellation, its withdrawal and a change of plan', async () => {
     const page = await signIn('zoe')
+
     await buy(page, MONTHLY)
     const [plan] = (await findUser('zoe')).listSubscriptions()
     const headers = { authorization: `Bearer ${services.env['STRIPE_SECRET_KEY']}` }
@@ -261,6 +262,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
 
   test('a first debit that fails grants nothing, and ends its subscription', async () => {
     const page = await signIn('ben')
+
     const ben = await findUser('ben')
     const session = await startCheckout(page, MONTHLY)
     await page.getByLabel('Payment method').selectOption('pm_sepaDebit_successDelayed_de')
@@ -272,10 +274,12 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await sendWebhooks()
     await expectAccount(other, { bought: 0, isPro: false })
     await expectRefusal(other, MONTHLY, 'An earlier payment is still pending')
+
     await page.waitForTimeout(Math.max(0, backAtMs + 15_000 - Date.now()))
     stripe.settle(stripe.sessionIntent(session)?.id ?? '', 'failed')
     await sendWebhooks()
     expect(ben.listSubscriptions()).toMatchObject([{ status: 'canceled' }])
+
     await page.getByText('This order has not been paid.').waitFor({ timeout: 45_000 })
     await buy(page, MONTHLY)
     await sendWebhooks()
@@ -358,7 +362,9 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
   test('while Stripe is down, the page says so, and never says "not paid"', async () => {
     const page = await signIn('finn')
     stripe.faults.add(status(503))
+
     await expectRefusal(page, MONTHLY, "We can't take payments just now.")
+
     stripe.faults.clear()
     await startCheckout(page, 'Buy a pack')
     stripe.faults.add(status(503))
@@ -370,12 +376,14 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
 
   test("a user can neither see nor buy another user's order", async () => {
     const [owner, other] = [await signIn('gita'), await signIn('hugo')]
+
     const [gita, hugo] = [await findUser('gita'), await findUser('hugo')]
     await buy(owner, 'Buy a pack')
     for (const path of [owner.url(), `${url}/?order=`, `${url}/?order=a&order=b`, `${url}/?before=-1.5`]) {
       expect((await other.goto(path))?.status(), path).toBe(200)
       expect(await other.locator('.notice').count()).toBe(0)
     }
+
     await reload(other)
     await other.route(url, (route) => {
       const postData = route.request().postData()?.replace(`${hugo.customer}:1`, `${gita.customer}:2`)
@@ -415,6 +423,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
 
   test('a database that has lost a pack and a plan gets them back without a second payment', async () => {
     const page = await signIn('jon')
+
     await buy(page, 'Buy a pack')
     await buy(page, MONTHLY)
     await sendWebhooks()
@@ -429,6 +438,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     await reload(page)
     await expectRefusal(page, 'Buy a pack', 'nothing new was bought')
     await expectRefusal(page, MONTHLY, 'You already have a subscription')
+
     await runCronJob()
     await expectAccount(page, { bought: PACK + PLAN, isPro: true })
     expect((await findUser('jon')).listAmounts()).toEqual([900, 1900])
@@ -440,8 +450,10 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
 
   test('usePayment renders on the server, and pays once despite a lost response', async () => {
     expect(await (await fetch(`${url}/pay`)).text()).toContain('Checking the payment status')
+
     const before = stripe.ledger.charges.length
     stripe.faults.add(loseResponse({ kind: 'confirm', times: 1 }))
+
     const page = await browser.newPage()
     const errors: Error[] = []
     page.on('pageerror', (error) => errors.push(error))
@@ -458,6 +470,7 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     appendFileSync(join(folder, 'lib/billing.ts'), 'payments.start({ replace: true })\n')
     const file = join(folder, 'lib/products.ts')
     const source = readFileSync(file, 'utf8')
+
     await restart('dev')
     await fetch(url) // compiles both pages, which can take longer than the browser waits
     const page = await signIn('kim')

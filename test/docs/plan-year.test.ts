@@ -154,8 +154,10 @@ test.each(isLong ? ['lost', 'doubled'] : ['lost'])('a year of changes and revers
 test('a trial gives the plan, and credits only once it is paid', async () => {
   const code = joinGuides().replace('stripe: {', `stripe: { ${findSnippets('subscription_data:').join()},`)
   const { fake, saas, subscribe, update, goToDay, getState } = await openSaas(code)
+
   const [annas, bens] = [await subscribe('anna'), await subscribe('ben')]
   expect(await getState('anna')).toEqual(['price_pro', 0])
+
   await goToDay(3)
   await update(annas, { trial_end: 'now' })
   fake.cancelSubscription(bens)
@@ -165,11 +167,13 @@ test('a trial gives the plan, and credits only once it is paid', async () => {
 
 test("a renewal's credits last the month after five changes of seats", async () => {
   const { fake, subscribe, change, goToDay, getCredits } = await openSaas()
+
   const id = await subscribe('anna')
   await goToDay(15)
   for (const quantity of [2, 3, 4, 5, 6]) await change(id, { quantity }, {})
   await goToDay(30)
   expect(fake.renew(id).lines.has_more).toBe(true)
+
   await goToDay(60)
   // Six seats for the second half of the first month, and for the second month.
   expect(await getCredits('anna')).toBe(6 * 1.5 * PRO)
@@ -206,12 +210,14 @@ test('a subscriber from before billonce is imported, and her next renewal grants
   const { id } = fake.addSubscription({ customer: 'cus_old', price: 'price_pro' })
   fake.renew(id)
   saas.loseWebhooks()
+
   await goToDay(40)
   await saas.query("INSERT INTO customers VALUES ('anna', 'cus_old')")
   await saas.restart(joinGuides())
   await saas.run(saas.exports.payments.restore({ since: new Date() }))
   expect(await getState('anna')).toEqual(['price_pro', 0])
   expect(await click('anna')).toMatch(/already/)
+
   await goToDay(61)
   fake.renew(id)
   await saas.deliverWebhooks()

@@ -20,6 +20,7 @@ test('the documented grants are sufficient', async () => {
   const url = new URL(server.url)
   url.username = 'app'
   const pool = new pg.Pool({ connectionString: url.href })
+
   try {
     await owner.query(postgresJournalSql({ schema: 'billonce' }))
     await owner.query('CREATE ROLE app LOGIN')

@@ -21,7 +21,9 @@ test('every TypeScript block compiles, and a deliberately wrong one does not', (
       ),
     ),
   )
+
   expect(blocks.length).toBeGreaterThan(5)
+
   const wrong = "await billing.charge({ amount: 1, currency: 'eur' }, { operationId: 'a', volatileFields: ['amount'] })"
   const files = { ...Object.fromEntries(blocks), ...GIVEN, 'wrong.ts': wrong }
   // Inside the repository, so that `billonce` resolves by name.
@@ -47,6 +49,7 @@ test('every documented command exists', () => {
   const lines = documents().flatMap((path) =>
     blocksOf(textOf(path), 'bash').flatMap(({ code }) => code.split('\n').map((line) => [path, line] as const)),
   )
+
   expect(lines.length).toBeGreaterThan(2)
   for (const [path, line] of lines) {
     // start.test.ts runs the commands of the tutorials, and install.test.ts the install commands.
@@ -85,6 +88,7 @@ test('every relative link and anchor resolves', () => {
         broken.push(`${path}: ${target}`)
     }
   }
+
   expect(broken).toEqual([])
 })
 

@@ -95,6 +95,7 @@ test(
 
 test('Durable Object: the alarm delivers what a call has left', { tags: ['long'] }, async () => {
   const fakeApi = createFakeApi({ faults: [status(429, { times: 2, headers: { 'retry-after': '1' } })] })
+
   const script = await bundleWorker(`${durableObject.replaceAll('300_000', '500').replace(/^import .*orders.js'/m, '')}
     export default { fetch: (request, env) => env.OBJECTS.getByName('account').fetch(request) }`)
   const worker = await startWorker(script, { outbound: fakeApi.fetch, durableObject: 'Account' })
@@ -168,6 +169,7 @@ test.runIf(canMount).each(['cjs', 'esm'] as const)(
       await database.stop()
     })
     const file = format === 'esm' ? 'index.mjs' : 'index.cjs'
+
     await build({
       stdin: { contents: lambda, resolveDir: repositoryRoot },
       bundle: true,

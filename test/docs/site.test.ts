@@ -96,6 +96,7 @@ test.each(['scripts/serve-docs.mjs examples/checkout', 'examples/checkout/serve.
   { tags: 'long' },
   async (command) => {
     await using taken = createServer().listen(0, '127.0.0.1')
+
     await once(taken, 'listening')
     const { port } = taken.address() as AddressInfo
     await using server = await serve(command.split(' '), port)
@@ -133,12 +134,14 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
   test('llms.txt links to every page and to the reference of every subpath', async () => {
     const text = await (await fetch(`${url.href}llms.txt`)).text()
     const read = new Map<string, string>()
+
     for (const [, link = ''] of text.matchAll(/\]\((.+?)\)/g)) {
       const response = await fetch(url.href + link)
       expect(response.status, link).toBe(200)
       read.set(link, await response.text())
     }
     for (const page of globSync('docs/*.md', { cwd: repositoryRoot })) expect(text).toContain(`(markdown/${page})`)
+
     const titles = [...read].filter(([link]) => link.includes('/api/')).map(([, page]) => page.split('\n', 1)[0])
     const paths = Object.keys(manifest.exports).filter((path) => !['./package.json', './desk'].includes(path))
     const topicTitles = topicPages.map(([, { title }]) => `# ${title}`)

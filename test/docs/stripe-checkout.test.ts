@@ -46,6 +46,7 @@ test('the guides whose blocks form one file compile with nothing but requireUser
   const folder = join(repositoryRoot, '.cache/guides')
   mkdirSync(folder, { recursive: true })
   const config = { extends: '../../tsconfig.json', compilerOptions: { skipLibCheck: true, rootDir: '../..' } }
+
   expect(mistakesIn(folder, files, config)).toEqual([])
 })
 
@@ -123,6 +124,7 @@ test('the embedded form is mounted while the order is unpaid', async () => {
     },
   )
   const element = { replaceChildren: vi.fn() }
+
   for (const _ of [1, 2]) await shop.run(showForm('pack:anna:1', element))
   expect(mount.mock.calls).toEqual([[element]])
   expect(element.replaceChildren.mock.calls).toEqual([[expect.stringMatching(/already/)]])

@@ -102,6 +102,7 @@ test('a user has one subscription at a time, has the plan that she pays for, and
 
 test("the cancellation of an erased user's plan creates no row", async () => {
   const { fake, saas, click, getSubscription } = await openSaas()
+
   const url = await click('anna')
   fake.paySession(url)
   await saas.deliverWebhooks()

@@ -115,6 +115,7 @@ test('feature modules import neither core internals nor each other, except for a
         (from.startsWith('browser/') && to.startsWith('admin/')) ||
         (from.startsWith('telemetry/') && to === 'addons/stripe/events.ts') ||
         (from.startsWith('admin/') && STRIPE_STATE.test(to))
+
   expect(findViolations(FEATURES, isAllowed)).toEqual([])
 })
 
@@ -195,6 +196,7 @@ test('there are no import cycles, not even of types', () => {
     for (const { from, to } of imports) if (from === file && isOurs(to)) visit(to, [...path, file])
   }
   for (const file of listSources()) visit(file, [])
+
   expect(cycles).toEqual([])
 })
 
@@ -248,6 +250,7 @@ test('decision code uses no global clock, randomness, network or storage', () =>
     }
     visit(file)
   }
+
   expect(seen).toEqual([])
 })
 

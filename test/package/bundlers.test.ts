@@ -49,12 +49,15 @@ describe.each(bundlersOfRun)('%s', (bundler) => {
       const stores = modules.flatMap(
         (path) => /\/billonce\/dist\/core\/journal\/([\w-]+)(?:\/[\w-]+)?\.js$/.exec(path)?.[1] ?? [],
       )
+
       expect(new Set(stores.filter((name) => name.startsWith('default-')))).toEqual(new Set([DEFAULTS[journal]]))
+
       const of = (name: string): boolean => stores.some((store) => store.startsWith(name))
       expect({ indexeddb: of('indexeddb'), sqlite: of('sqlite') }).toEqual({
         indexeddb: journal === 'indexeddb',
         sqlite: journal === 'sqlite',
       })
+
       if (target === 'node') return
       expect(outside).toEqual([])
       for (const [name, code] of files) expect(code, name).not.toMatch(/["'`]node:/)
@@ -184,6 +187,7 @@ describe('without a bundler', () => {
     )
     let warnings = ''
     program.stderr?.setEncoding('utf8').on('data', (text: string) => (warnings += text))
+
     expect(await answerOf(program)).toEqual({ status: 'succeeded', durable: true })
     expect(warnings).toBe('')
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -246,6 +250,7 @@ describe('without a bundler', () => {
         env: { PATH: process.env['PATH'], NODE_NO_WARNINGS: '1' },
         stdio: ['ignore', 'pipe', 'inherit'],
       })
+
       expect(await answerOf(program)).toEqual({
         touched: [],
         changed: [],
@@ -283,7 +288,9 @@ describe('in an edge runtime', () => {
       vm.evaluate(code.replace(/\bexport\s*\{[^}]*\};?\s*$/, ''))
       const baseUrl = JSON.stringify(server.url)
       vm.evaluate(`sample.construct({ baseUrl: ${baseUrl} })`)
+
       expect(vm.evaluate('[...touched]')).toEqual([])
+
       const refused = await vm.evaluate<Promise<object>>(`sample.pay({ baseUrl: ${baseUrl}, operationId: 'order-1' })`)
       expect(refused).toMatchObject({
         code: 'ERR_JOURNAL_UNAVAILABLE',
@@ -293,6 +300,7 @@ describe('in an edge runtime', () => {
       })
       expect(vm.evaluate('touched.includes("fetch")')).toBe(false)
       expect(fakeApi.ledger.requests).toHaveLength(0)
+
       const paid = await vm.evaluate<Promise<object>>(
         `sample.pay({ baseUrl: ${baseUrl}, operationId: 'order-1', forgetful: true })`,
       )

@@ -60,6 +60,7 @@ describe('without require of ES modules', () => {
         isStrict: !Object.hasOwn(core.createBillingClient, 'caller'),
         isWritable: Object.getOwnPropertyDescriptor(core, 'createBillingClient').writable,
       }`)
+
     expect(result).toEqual({ sharesClasses: true, isDeskAdmin: true, isStrict: true, isWritable: true })
   })
 

@@ -49,6 +49,7 @@ test('a bundler with the condition `source` gets the built files', async () => {
     metafile: true,
     write: false,
   })
+
   expect(Object.keys(metafile.inputs).filter((path) => path.endsWith('.ts'))).toEqual([])
 })
 

@@ -150,6 +150,7 @@ test("the manual's setup delivers a write that was queued offline", async () => 
       await delivered
       await billing.close()
     }`
+
   const bundle = await bundleSources(app, {
     'react-native-get-random-values': '',
     '@bacons/text-decoder/install': '',

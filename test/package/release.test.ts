@@ -21,6 +21,7 @@ test('the package of a release names its repository, home page and bug tracker',
   }
   const script = `{ ${step} } >&2; tar -xOf billonce-*.tgz package/package.json`
   const packed = execFileSync('bash', ['-ec', script], { cwd: folder.path, env, encoding: 'utf8', stdio: 'pipe' })
+
   expect(JSON.parse(packed)).toMatchObject({
     repository: { url: 'git+https://git.example/a/b.git' },
     homepage: 'https://git.example/a/b#readme',

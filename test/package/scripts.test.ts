@@ -58,7 +58,9 @@ describe('the first use of a script', () => {
       removeTree(join(cwd, 'node_modules'))
       return spawnSync(process.execPath, ['scripts/install.mjs', 'runtime'], { cwd, env, encoding: 'utf8' })
     }
+
     expect(install()).toMatchObject({ status: 0, stderr: expect.not.stringContaining('EBADENGINE') })
+
     writeFileSync(join(cwd, 'package-lock.json'), 'not JSON')
     expect(install()).toMatchObject({ status: 1, stderr: expect.stringContaining('npm error') })
   })
@@ -223,7 +225,9 @@ describe.runIf(process.platform === 'linux')('./dev test without databases and b
     const micromamba = 'mkdir "$4" "$4/bin" && : >"$4/bin/mongod" && [ -e finishes ]'
     const { dev, write, addPostgres, readCalls } = setUp({ micromamba })
     addPostgres()
+
     expect(dev('--full').stderr).toMatch(/could not install mongodb.*missing: MongoDB/s)
+
     write('finishes', '')
     // The browsers are checked after MongoDB.
     for (const { stderr } of [dev('--full'), dev('--full')]) expect(stderr).toContain('missing: chromium')
@@ -284,7 +288,9 @@ test('package.json denies the install script of every locked package that has on
   const names = Object.keys(packages)
     .filter((path) => packages[path]?.hasInstallScript)
     .map((path) => path.replace(/.*node_modules\//, ''))
+
   expect(names).toContain('esbuild')
+
   // Our lockfile does not mark its script, but one that is rewritten on a Mac does.
   names.push('fsevents')
   expect(read('package.json')).toMatchObject({ allowScripts: Object.fromEntries(names.map((name) => [name, false])) })

@@ -69,6 +69,7 @@ describe.each(copies)('with a copy of %s', (_name, copy) => {
     const ours = { ...billonce, CountFailedError, SdkCallError } as unknown as Record<string, ErrorClass>
     const names = Object.keys(ours).filter((name) => ours[name]?.prototype instanceof Error && name in theirs)
     const subclasses = names.filter((name) => name !== 'BillingError' && name !== 'UnreachableError')
+
     expect(subclasses.length).toBeGreaterThan(12)
     for (const name of subclasses) {
       const error = new theirs[name]!('message', {})
@@ -94,6 +95,7 @@ test('clients from different copies hold their leases under different names', as
     owners.push(...entries.flatMap((entry) => ('claim' in entry && entry.claim ? [entry.claim.owner] : [])))
     return await fakeApi.fetch(input, init)
   }
+
   // Fresh copies, so that each client is the first of its copy.
   const fresh = [await loadCopy('same'), await loadCopy('same'), ...(old ? [await loadCopy('old-release')] : [])]
   for (const [index, one] of fresh.entries()) {
@@ -108,9 +110,11 @@ test('instanceof does not match look-alikes, or a subclass of the user', () => {
   class OwnCountError extends CountFailedError {}
   const error = new same.InvalidInputError('amount', 'amount is missing.')
   const fault = new same.JournalUnavailableError('The disk is full.', { fault: 'full' })
+
   expect(error).not.toBeInstanceOf(OwnError)
   expect(new same.CountFailedError('no', fault)).not.toBeInstanceOf(OwnCountError)
   expect(new OwnError('amount', 'amount is missing.')).toBeInstanceOf(OwnError)
+
   const foreign = Object.assign(new Error('failed'), { code: 'ERR_INVALID_INPUT' })
   for (const value of [foreign, JSON.parse(JSON.stringify(error)), null, undefined, 'ERR_INVALID_INPUT'])
     expect(value instanceof billonce.BillingError).toBe(false)
@@ -134,6 +138,7 @@ test('meter, enqueueIn and the desk accept a client from a copy of the same vers
   const { billing, fakeApi } = setUp({ journal: postgresJournal({ pool }) })
   onTestFinished(() => billing.close())
   const exports = same.meter(billing, 'exports')
+
   await exports.add(3)
   await exports.flush()
   await same.journalHealth(billing)
@@ -144,6 +149,7 @@ test('meter, enqueueIn and the desk accept a client from a copy of the same vers
   transaction.release()
   await billing.resume()
   await expect.poll(() => fakeApi.ledger.effects, { timeout: 10_000 }).toHaveLength(2)
+
   const { value: entry } = await same.listEntries(billing, { kind: 'charge' }).next()
   expect(entry).toMatchObject({ operationId: 'order-1' })
 })
@@ -161,6 +167,7 @@ test('a definition from the option writes is accepted from a second bundle too',
     client: { writes: [defineNote(billonce)] },
     fakeApi: { routes: { 'v1/notes': { kind: 'note', idPrefix: 'no_' } } },
   })
+
   expect(await billing.write(defineNote(same), { text: 'hello' }, order)).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })

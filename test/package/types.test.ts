@@ -88,6 +88,7 @@ test('CommonJS with node10 resolution resolves the types of every subpath withou
   const mistakes = ts
     .getPreEmitDiagnostics(program)
     .map((one) => `${one.file?.fileName}: ${ts.flattenDiagnosticMessageText(one.messageText, '\n')}`)
+
   expect(mistakes.filter(isOurs)).toEqual([])
 })
 
@@ -117,6 +118,7 @@ test('every exported name is in the report', async () => {
     const names = checker.getExportsOfModule(checker.getAliasedSymbol(one)).map((symbol) => linesOf(checker, symbol))
     return `# ${subpaths[index]?.replace('.', 'billonce')}\n\n${names.toSorted().join('\n')}\n`
   })
+
   // After an intended change: `./dev test --node test/package/types.test.ts -u`
   await expect(report.join('\n')).toMatchFileSnapshot('api.txt')
 })
@@ -156,6 +158,7 @@ test('editors show a method’s doc comment on hover', { tags: 'long' }, () => {
   })
   const saidOf = (call: string): string =>
     ts.displayPartsToString(service.getQuickInfoAtPosition(path, PAY.indexOf(`.${call}(`) + 1)?.documentation)
+
   expect(saidOf('charge')).toContain('Charges once, however often it is called with the same `operationId`.')
   // `background: true` selects another overload.
   expect(saidOf('recordUsage')).toContain('Records usage of a meter once')

@@ -146,6 +146,7 @@ test('does not send requests in pairs during a lasting 504', async () => {
     wait(22 * MINUTE_MS),
   ]
   const setting: Setting = { ...SERVER, operationIds: 'shared', signsBody: true }
+
   expect((await runPinnedPlan({ seed: 249_277_763, setting, steps })).broken).toEqual([])
 })
 
@@ -186,6 +187,7 @@ test(
       { ...charges, count: 24, poison: 504 },
       wait(100_000),
     ]
+
     const { world, broken } = await runPinnedPlan({ seed: 7_000_499, setting: SERVER, steps })
     expect([...world.writes.values()].filter(({ billed }) => billed === 0)).toHaveLength(94)
     expect(broken).toEqual(['Delayed: 147 minutes.'])
@@ -214,6 +216,7 @@ test(
   { tags: ['long', 'seeded'], timeout: 900_000 },
   async () => {
     const tracker = new HistoryTracker()
+
     for (const seed of listSeeds(shareOf(100))) {
       const plan = generatePlan(seed)
       const { broken } = await tracker.play({ seed }, () => runLivenessPlan(plan))

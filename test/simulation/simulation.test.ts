@@ -15,6 +15,7 @@ test(
   async () => {
     const tally = new Coverage()
     const tracker = new HistoryTracker()
+
     for (let seed = SEED, operations = 0; operations < OPERATIONS; seed += 1) {
       const plan = generatePlan(seed)
       operations += plan.setting.kinds.length

@@ -175,6 +175,7 @@ test("makes the delivery span a child of the caller's active span", async () => 
   const { billing } = setUp()
   instrument(billing, seen)
   const caller = seen.tracer.startSpan('checkout')
+
   await settled(context.with(trace.setSpan(context.active(), caller), () => billing.charge(coffee, order)))
   caller.end()
   const delivery = seen.spans().find(({ name }) => name === 'deliver charge')
@@ -186,9 +187,11 @@ test('ends open spans when the client is closed', async () => {
   const { billing } = setUp({ fakeApi: { faults: [stall()] } })
   instrument(billing, seen)
   const call = billing.charge(coffee, order).catch(() => {})
+
   await advanceTime(10)
   expect(seen.spans()).toEqual([])
   expect(seen.begun()).toBe(2)
+
   await settled(billing.close())
   await settled(call)
   expect(seen.spans()).toHaveLength(2)
@@ -204,6 +207,7 @@ test('ends the delivery span when the caller aborts', async () => {
   instrument(billing, seen)
   const gone = new AbortController()
   const call = billing.charge(coffee, { ...order, signal: gone.signal }).catch(() => {})
+
   await advanceTime(10)
   gone.abort()
   await settled(call)
@@ -217,11 +221,13 @@ test('stops recording and ends open spans when the returned function is called',
   const { billing } = setUp({ fakeApi: { faults: [stall({ request: 1 })] } })
   const stop = instrument(billing, seen)
   const call = billing.charge(coffee, order)
+
   await advanceTime(10)
   stop()
   stop()
   expect(seen.spans().map(({ name }) => name)).toEqual(['attempt charge', 'deliver charge'])
   expect(await settled(call)).toMatchObject({ status: 'succeeded' })
+
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
   expect(seen.begun()).toBe(2)
 })
@@ -233,6 +239,7 @@ test('leaves no span open after 1,000 operations', { tags: 'full' }, async () =>
   const calls = Array.from({ length: 1000 }, (_, number) =>
     billing.charge(coffee, { operationId: `order-${number}`, background: number % 2 === 0 }),
   )
+
   await settled(Promise.allSettled(calls))
   await advanceTime(3_600_000)
   expect(seen.begun()).toBeGreaterThanOrEqual(2000)
@@ -256,6 +263,7 @@ test('completes a charge even if the tracer and meter throw', async () => {
             : Reflect.get(target, name),
     })
   instrument(billing, { tracer: throwing(seen.tracer), meter: throwing(seen.meter) })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })

@@ -21,6 +21,7 @@ function listen(shop: Shop): PaymentEvent[] {
 test('a payment emits its requests, state changes, callback and result', async () => {
   const shop = openShop({ stripe: { faults: [loseResponse({ kind: 'confirm', attempt: 1 })] } })
   const events = listen(shop)
+
   await postCharge(shop, VISA)
   const confirm = { method: 'POST', path: '/v1/payment_intents/*/confirm' }
   expect(events).toContainEqual(expect.objectContaining({ type: 'stripe-request', ...confirm, status: undefined }))
@@ -36,6 +37,7 @@ test('events contain no order ID, Stripe ID or secret', async () => {
   const shop = openShop({ backend: { checkout: true } })
   const events = listen(shop)
   const price = { currency: 'eur', unit_amount: 500, product_data: { name: 'Pack' } }
+
   await settled(shop.payments.checkout(ID, { stripe: { line_items: [{ price_data: price, quantity: 1 }] } }))
   await postCharge(shop, DECLINED)
   await postCharge(shop, VISA)
@@ -52,6 +54,7 @@ test('a listener that throws does not break a payment, and one that unsubscribed
   shop.payments.subscribe(() => {
     throw new Error('The log is full.')
   })
+
   expect(await postCharge(shop, VISA)).toBe('succeeded')
   expect(shop.told).toEqual([ID])
   expect(events).toEqual([])
@@ -61,12 +64,14 @@ test('instrument(payments) records a failing onPaid as an error span and in a me
   const shop = openShop({ backend: { onPaid: () => Promise.reject(new Error('The database is down.')) } })
   const telemetry = createTelemetry()
   instrument(shop.payments, telemetry)
+
   await postCharge(shop, VISA)
   const findSpan = (name: string) => telemetry.spans().find((span) => span.name === name)
   expect(findSpan('onPaid')).toMatchObject({ status: { code: SpanStatusCode.ERROR } })
   expect(findSpan('order pay')).toMatchObject({ attributes: { 'billonce.result': 'paid' } })
   expect(findSpan('POST /v1/payment_intents')).toMatchObject({ attributes: { 'http.response.status_code': 200 } })
   expect(telemetry.begun()).toBe(telemetry.spans().length)
+
   const metric = (await telemetry.metrics()).find(({ descriptor }) => descriptor.name === 'billonce.callback.duration')
   expect(metric?.dataPoints).toMatchObject([
     { attributes: { 'billonce.callback': 'onPaid', 'billonce.result': 'failed' }, value: { count: 1 } },

@@ -19,6 +19,7 @@ function setUp(options: ReceiverOptions = {}) {
 
 test('applies and responds to each item separately', async () => {
   const { askFor, ledger } = setUp()
+
   const replies = await askFor(item('a'), item('b', { meter: '' }), item('c'))
   expect(replies).toMatchObject({
     status: 200,
@@ -49,12 +50,14 @@ test('applies and responds to each item separately', async () => {
 test('shares keys between batches and single requests, and compares raw bodies', async () => {
   const { askFor, ask, fakeApi } = setUp()
   const text = '{ "meter":"a,b]}\\"", "quantity":1.0, "metadata":{"list":[[],{},"]"]} }'
+
   await post(fakeApi.fetch, { path: 'v1/usage', key: 'a', body: text })
   const again = await ask({ base: 'https://api.test/base', body: `{ "items" : [ {"body" : ${text} , "key":"a"} ] }` })
   expect(await again.json()).toMatchObject({
     // A different base path is a different URL, so the parameters do not match.
     items: [{ key: 'a', status: 422, body: { error: { code: 'idempotency_key_reused' } } }],
   })
+
   const same = await ask({ body: `{ "items" : [ {"body" : ${text} , "key":"a"} ] }` })
   expect(await same.json()).toMatchObject({
     items: [{ key: 'a', status: 200, headers: { 'idempotent-replayed': 'true' }, body: { id: 'us_000001' } }],
@@ -86,6 +89,7 @@ test.each<[what: string, asked: PostOptions, status: number, code: string]>([
 test('omits an item whose response is lost, and sends no body for a gateway error', async () => {
   const faults = [loseResponse({ key: 'a' }), status(503, { key: 'b', headers: { 'retry-after': '7' } })]
   const { askFor, ledger } = setUp({ faults })
+
   expect(await askFor(item('a'), item('b'), item('c'))).toEqual({
     status: 200,
     items: [
@@ -106,8 +110,10 @@ test('drops the whole batch on a crash at one item, but does not reapply finishe
 
 test.each([true, false])('reads batch item keys even with a custom keyOf (requiresKey: %s)', async (requiresKey) => {
   const { askFor, fakeApi } = setUp({ requiresKey, keyOf: ({ headers }) => headers.get('x-key') ?? undefined })
+
   expect(await askFor(item('a'), item('b'))).toMatchObject({ items: [{ status: 200 }, { status: 200 }] })
   expect(await askFor(item('b'))).toMatchObject({ items: [{ key: 'b', headers: { 'idempotent-replayed': 'true' } }] })
+
   const alone = await post(fakeApi.fetch, {
     path: 'v1/usage',
     key: null,
@@ -122,7 +128,9 @@ test('supports batches only for usage and for custom routes with a batchPath', a
   const { fakeApi, ask } = setUp({
     routes: { 'v2/events': { kind: 'event', idPrefix: 'ev_', batchPath: 'v2/events:many' } },
   })
+
   expect((await ask({ path: 'v1/charges/batch', body: { items: [item('a')] } })).status).toBe(404)
+
   const response = await ask({ path: 'v2/events:many', body: { items: [item('a')] } })
   expect(await response.json()).toMatchObject({ items: [{ status: 200, body: { id: 'ev_000001' } }] })
   expect(fakeApi.paths).toEqual([

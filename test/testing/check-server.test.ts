@@ -90,6 +90,7 @@ test('cuts requests off at a quarter, half and three quarters of the fastest one
     init?.signal?.addEventListener('abort', () => cutAfterMs.push(Date.now() - beganAtMs))
     return await (options.client.fetch ?? globalThis.fetch)(url, init)
   }
+
   expect((await settled(checkServer({ ...options, client: { ...options.client, fetch } }))).ok).toBe(true)
   expect(cutAfterMs).toEqual([10, 20, 30])
 })
@@ -110,6 +111,7 @@ test('repeats the first body, says that it writes, and leaves the journal alone'
       billing.write(sale, { at: ++tick }, { ...options, eventAtMs: Date.parse('2020-01-01') }),
     countEffects: () => String(api.ledger.effects.length),
   })
+
   expect((await settled(checking)).advice).toEqual([])
   expect([api.ledger.effects.length, (await journal.list({}, 1)).entries]).toEqual([7, []])
   expect(console.warn).toHaveBeenCalledWith(expect.stringContaining('real writes'))

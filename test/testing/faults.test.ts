@@ -51,8 +51,10 @@ describe('connection faults', () => {
 
   test('cutBody sends the headers and part of the body, then the stream fails', async () => {
     const { fakeApi, ask } = setUp([cutBody({ attempt: 1 })])
+
     const answer = await post(fakeApi.fetch)
     expect(answer.status).toBe(200)
+
     const reader = answer.body?.getReader()
     expect(new TextDecoder().decode((await reader?.read())?.value)).toBe('{"id":"ch_')
     await expect(reader?.read()).rejects.toThrow(TypeError)
@@ -62,6 +64,7 @@ describe('connection faults', () => {
 
   test('chunked cutBody sends valid JSON, then the stream fails', async () => {
     const { fakeApi } = setUp([cutBody({ framing: 'chunked', attempt: 1 })])
+
     const answer = await post(fakeApi.fetch)
     const reader = answer.body?.getReader()
     expect(JSON.parse(new TextDecoder().decode((await reader?.read())?.value))).toMatchObject({ id: 'ch_000001' })
@@ -75,8 +78,10 @@ describe('connection faults', () => {
     const { fakeApi, ledger } = setUp([stall({ attempt: 1, afterEffect })])
     const giving = new AbortController()
     const asked = post(fakeApi.fetch, { signal: giving.signal })
+
     await settle()
     expect(ledger.effects).toHaveLength(afterEffect ? 1 : 0)
+
     giving.abort('enough')
     await expect(asked).rejects.toBe('enough')
     expect(ledger.requests[0]?.sent).toEqual({ how: 'stalled' })
@@ -85,8 +90,10 @@ describe('connection faults', () => {
   test('stall after the headers never sends the body', async () => {
     const { fakeApi } = setUp([stall({ after: 'headers' })])
     const giving = new AbortController()
+
     const answer = await post(fakeApi.fetch, { signal: giving.signal })
     expect(answer.status).toBe(200)
+
     // Use a reader, because Chromium's `text()` turns every stream error into a TypeError.
     const read = answer.body?.getReader().read()
     giving.abort(new Error('enough'))
@@ -117,10 +124,12 @@ describe('replaced responses', () => {
     ['an empty 200', status(200, { attempt: 1, body: '' }), 200, null, 0],
   ] as const)('%s', async (_, fault, code, type, effects) => {
     const { fakeApi, ask, ledger } = setUp([fault])
+
     const answer = await post(fakeApi.fetch)
     expect(answer.status).toBe(code)
     expect(answer.headers.get('content-type')).toBe(type)
     expect(answer.headers.get('retry-after')).toBe(code === 429 ? '2' : null)
+
     await answer.text()
     expect(ledger.effects).toHaveLength(effects)
     expect(await ask()).toEqual({ status: 200, id: 'ch_000001', replayed: effects === 1 })
@@ -156,6 +165,7 @@ describe('server faults', () => {
 
   test('slowConflict() applies the request, responds with 409 for n attempts, then replays', async () => {
     const { fakeApi, ask, fates, ledger } = setUp([slowConflict({ attempts: 3, attempt: 1, retryAfterSeconds: 7 })])
+
     for (let at = 0; at < 3; at++) {
       const answer = await post(fakeApi.fetch)
       expect([answer.status, answer.headers.get('retry-after')]).toEqual([409, '7'])
@@ -191,10 +201,12 @@ describe('server faults', () => {
 
   test('forgetKeys expires one key or all keys', async () => {
     const { ask, ledger } = setUp([forgetKeys({ attempt: 2, key: 'k1' }), forgetKeys({ key: 'k3', all: true })])
+
     await ask()
     await ask({ key: 'k2' })
     expect(await ask()).toMatchObject({ id: 'ch_000003', replayed: false })
     expect(await ask({ key: 'k2' })).toMatchObject({ replayed: true })
+
     await ask({ key: 'k3' })
     expect(await ask({ key: 'k2' })).toMatchObject({ id: 'ch_000005', replayed: false })
     expect(ledger.summary().chargedTwice).toEqual({ usd: 20_000 })
@@ -216,6 +228,7 @@ describe('server faults', () => {
     'a retry after crashAt(%s) resumes from that recovery point',
     async (point, { did, replayed, effectsAtCrash }) => {
       const { fakeApi, ask, fates, ledger } = setUp([crashAt(point, { attempt: 1 })])
+
       await expect(ask()).rejects.toThrow(TypeError)
       expect(ledger.effects).toHaveLength(effectsAtCrash)
       expect(fakeApi.keyState('k1')).toMatchObject({ recoveryPoint: point, inProgress: false })
@@ -300,6 +313,7 @@ describe('fault targets', () => {
       loseResponse({ attempt: 1 }),
       resetAfter({ attempt: 1 }),
     ])
+
     await expect(ask()).rejects.toThrow(TypeError)
     expect(fakeApi.ledger.requests[0]?.faults).toEqual(['saved-failure', 'lose-reply'])
     expect(await ask()).toEqual({ status: 500, code: 'internal_error', replayed: true })
@@ -307,6 +321,7 @@ describe('fault targets', () => {
 
   test('allows adding and removing faults at runtime, and sharing one between servers', async () => {
     const lost = loseResponse({ times: 1 })
+
     for (let at = 0; at < 2; at++) {
       const { fakeApi, ask } = setUp([lost])
       await expect(ask()).rejects.toThrow(TypeError)
@@ -353,7 +368,9 @@ describe('random faults', () => {
       const many = Array.from({ length: 2000 }, (_, at) => `key-${at}`)
       const share = async (fault: Fault) =>
         Object.values(await run(fault, many)).filter(([hit]) => hit !== '').length / 2000
+
       expect(await share(loseRequest({ probability: 0.25 }))).toBeCloseTo(0.25, 1)
+
       const lost = await run(loseRequest({ probability: 0.5 }), many)
       const reset = await run(resetBefore({ probability: 0.5 }), many)
       const both = many.filter((key) => lost[key]?.[0] !== '' && reset[key]?.[0] !== '').length
@@ -364,6 +381,7 @@ describe('random faults', () => {
   test('chaos stops at timesPerKey and uses every fault in the mix', async () => {
     const { fakeApi } = setUp([chaos({ probability: 1, timesPerKey: 4 })])
     const seen = new Set<string>()
+
     for (const key of keys) {
       for (let attempt = 1; attempt <= 4; attempt++) await post(fakeApi.fetch, { key }).catch(() => {})
       expect((await post(fakeApi.fetch, { key })).status).toBe(200)
@@ -384,6 +402,7 @@ describe('random faults', () => {
       }),
       ['a', 'a', 'a'],
     )
+
     expect(seen).toEqual({ a: ['lose-request', 'lose-reply', ''] })
   })
 })

@@ -49,6 +49,7 @@ describe('Jest', { tags: ['long'], timeout: 300_000 }, () => {
       encoding: 'utf8',
       env: { ...process.env, NODE_OPTIONS: setup === 'modules' ? '--experimental-vm-modules' : '', NO_COLOR: '1' },
     })
+
     expect(stderr).toMatch(/Tests: +(\d+) passed, \1 total/)
     expect(status).toBe(0)
   })

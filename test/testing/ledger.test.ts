@@ -6,6 +6,7 @@ import { charge, post } from './post.ts'
 describe('the ledger', () => {
   test('detects a double charge by a client that uses a new key for each retry', async () => {
     const { fetch, ledger } = createFakeApi({ faults: [loseResponse({ request: 1 })] })
+
     await post(fetch, { key: 'first' }).catch(() => post(fetch, { key: 'second' }))
     await post(fetch, { key: 'other', body: { ...charge, metadata: { operation: 'order-2' } } })
     expect(ledger.duplicates()).toMatchObject([
@@ -22,6 +23,7 @@ describe('the ledger', () => {
   test('groups duplicates by idempotency key when a request has no business identifier', async () => {
     const { fetch, ledger } = createFakeApi({ faults: [forgetKeys({ attempt: 2 })] })
     const nameless = { body: { amount: 5, currency: 'usd' } }
+
     await post(fetch, nameless)
     await post(fetch, nameless)
     await post(fetch, { ...nameless, key: 'k2' })
@@ -32,10 +34,12 @@ describe('the ledger', () => {
 
   test('accepts a custom name function, and keeps kinds and accounts apart', async () => {
     const { fetch, ledger } = createFakeApi({ accounts: { a: 'A', b: 'B' } })
+
     await post(fetch, { token: 'a', key: '1' })
     await post(fetch, { token: 'b', key: '2' })
     await post(fetch, { token: 'a', key: '3', path: 'v1/credits/consume' })
     expect(ledger.duplicates()).toEqual([])
+
     await post(fetch, { token: 'a', key: '4', body: { ...charge, metadata: { operation: 'order-2' } } })
     expect(ledger.duplicates(({ params }) => String(params['customer']))).toMatchObject([
       { name: 'cus_1', kind: 'charge', account: 'A', effects: [{ key: '1' }, { key: '4' }] },
@@ -45,6 +49,7 @@ describe('the ledger', () => {
 
   test('finds requests and effects by kind, key, account and name', async () => {
     const { fetch, ledger } = createFakeApi({ faults: [loseRequest({ attempt: 1, key: 'k1' })] })
+
     await post(fetch).catch(() => post(fetch))
     await post(fetch, { key: 'u', path: 'v1/usage', body: { meter: 'm', quantity: 1 } })
     await post(fetch, { key: 'bad', body: '[' })
@@ -60,6 +65,7 @@ describe('the ledger', () => {
     const clock = manualClock(1000)
     const { fetch, ledger } = createFakeApi({ clock })
     const body = '{ "amount": 5.0e1,\n"currency":"usd" }'
+
     const answer = await post(fetch, { body, headers: { 'x-api-key': 's3cret', traceparent: '00-1' } })
     expect(ledger.requests).toMatchObject([
       {

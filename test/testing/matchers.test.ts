@@ -12,17 +12,21 @@ expect.extend(matchers)
 
 test('counts applied writes, not requests', async () => {
   const fakeApi = createFakeApi({ faults: [loseResponse({ times: 1 })] })
+
   expect(fakeApi).toHaveNoEffect()
+
   await post(fakeApi.fetch).catch(() => undefined)
   await post(fakeApi.fetch)
   expect(fakeApi).toHaveOneEffect()
   expect(fakeApi).not.toHaveNoEffect()
+
   await post(fakeApi.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
   expect(fakeApi).not.toHaveOneEffect()
 })
 
 test('matches an applied write by its fields', async () => {
   const fakeApi = createFakeApi()
+
   await post(fakeApi.fetch)
   await post(fakeApi.fetch, { key: 'k2', body: { ...charge, amount: 700 } })
   expect(fakeApi).toHaveOneEffect({ amount: 5000 })

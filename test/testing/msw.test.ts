@@ -27,8 +27,10 @@ test('handles only requests under baseUrl', async () => {
   expect(await shortOf(await post(fetch, { base }))).toEqual({ status: 200, id: 'ch_000001', replayed: true })
   expect((await post(fetch, { base, method: 'GET' })).status).toBe(405)
   expect(await (await fetch(`${base}/v1/other`)).text()).toBe('yours')
+
   vi.spyOn(console, 'error').mockImplementation(() => {})
   await expect(fetch('https://elsewhere.test/v1/charges')).rejects.toThrow(TypeError)
+
   vi.restoreAllMocks()
   expect(fakeApi.ledger.requests).toHaveLength(3)
 })

@@ -37,6 +37,7 @@ describe.each(
 
 test("a confirmed consume survives other callers' rollbacks", async () => {
   const credits = createCredits(createPlace())
+
   await credits.grant('ada', 100, { operationId: 'pack' })
   const db = await pool.connect()
   await db.query('BEGIN')
@@ -66,6 +67,7 @@ test('the inbox runs concurrent requests with one key once', async () => {
     inbox.once(new Request(BASE_URL, init), { account: 'ada' }, ({ db }) =>
       credits.grant('ada', 5, { operationId, db }),
     )
+
   await Promise.all(['a', 'b'].map(send))
   expect(await credits.balance('ada')).toMatchObject({ available: 5 })
 })
@@ -83,6 +85,7 @@ test(
       fetch: api.fetch,
       journal: postgresJournal(place),
     })
+
     const db = await pool.connect()
     for (const end of ['ROLLBACK', 'COMMIT']) {
       await db.query('BEGIN')

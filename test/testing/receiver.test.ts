@@ -27,6 +27,7 @@ describe('idempotency keys', () => {
 
   test('replays the stored status and body for a finished key, with the replay header', async () => {
     const { fakeApi, clock } = setUp()
+
     const first = await post(fakeApi.fetch)
     clock.advance(5000)
     const again = await post(fakeApi.fetch)
@@ -76,12 +77,15 @@ describe('idempotency keys', () => {
   test('responds with 409 to a key in progress, or 422 if the parameters differ', async () => {
     const { ask, clock, fakeApi } = setUp({ latencyMs: 1000, busyRetryAfterSeconds: 3 })
     const first = ask()
+
     await settle()
     expect(fakeApi.keyState('k1')).toMatchObject({ recoveryPoint: 'started', inProgress: true })
+
     const busy = await post(fakeApi.fetch)
     expect(busy.headers.get('retry-after')).toBe('3')
     expect(await shortOf(busy)).toEqual({ status: 409, code: 'idempotency_key_in_progress', replayed: false })
     expect(await ask({ body: { ...charge, amount: 1 } })).toMatchObject({ status: 422 })
+
     clock.advance(1000)
     expect(await first).toMatchObject({ status: 200, replayed: false })
     expect(await ask()).toMatchObject({ status: 200, replayed: true })
@@ -104,9 +108,11 @@ describe('idempotency keys', () => {
 
   test('expires a key after the retention period, counted from its first request', async () => {
     const { ask, clock, ledger } = setUp()
+
     await ask()
     clock.advance(24 * 3600_000 - 1)
     expect(await ask()).toMatchObject({ id: 'ch_000001', replayed: true })
+
     clock.advance(1)
     expect(await ask()).toMatchObject({ id: 'ch_000002', replayed: false })
     expect(ledger.effects).toHaveLength(2)
@@ -116,9 +122,11 @@ describe('idempotency keys', () => {
   test('does not expire a key that is in progress', async () => {
     const { ask, clock, ledger } = setUp({ keyRetentionMs: 1000, latencyMs: 5000 })
     const first = ask()
+
     await settle()
     clock.advance(2000)
     expect(await ask()).toMatchObject({ status: 409 })
+
     clock.advance(3000)
     await first
     expect(ledger.effects).toHaveLength(1)
@@ -177,6 +185,7 @@ describe('accounts', () => {
 
   test('maps several tokens to one account, and rejects an unknown token before the key lookup', async () => {
     const { ask, ledger, fakeApi } = setUp({ accounts: { old: 'A', new: 'A' } })
+
     await ask({ token: 'old' })
     expect(await ask({ token: 'new' })).toMatchObject({ replayed: true })
     for (const token of ['stranger', 'constructor']) {
@@ -233,11 +242,13 @@ describe('a crash', () => {
   test('drops the request in flight, and a retry resumes from the durable state', async () => {
     const { fakeApi, clock, ask, ledger } = setUp({ latencyMs: 1000 })
     const first = ask()
+
     await settle()
     fakeApi.crash()
     await expect(first).rejects.toThrow(TypeError)
     expect(fakeApi.keyState('k1')).toMatchObject({ recoveryPoint: 'started', inProgress: false })
     expect(ledger.effects).toHaveLength(0)
+
     const second = ask()
     await settle()
     clock.advance(1000)
@@ -249,10 +260,12 @@ describe('a crash', () => {
   test('does not let a crashed request finish alongside its retry', async () => {
     const { fakeApi, clock, ask, ledger } = setUp({ latencyMs: 1000 })
     const first = ask()
+
     await settle()
     fakeApi.crash()
     const second = ask()
     await expect(first).rejects.toThrow(TypeError)
+
     await settle()
     clock.advance(1000)
     await second
@@ -276,6 +289,7 @@ describe('routes', () => {
     const { fakeApi, ledger } = setUp()
     const bodyOf = async (paymentMethod: string, key: string): Promise<unknown> =>
       (await post(fakeApi.fetch, { key, body: { ...charge, paymentMethod } })).json()
+
     expect(await bodyOf('pm_1', 'a')).toMatchObject({ amount: 5000, currency: 'usd', status: 'succeeded' })
     expect(await bodyOf('pm_requires_action', 'b')).toMatchObject({
       status: 'requires_action',
@@ -294,6 +308,7 @@ describe('routes', () => {
           standing: unknown
         }
       ).standing
+
     await standingOf('a', '0.1')
     expect(await standingOf('b', '0.2')).toEqual({ meter: 'gb', used: '0.3' })
     expect(await standingOf('c', 9007199254740991)).toEqual({ meter: 'gb', used: '9007199254740991.3' })
@@ -358,7 +373,9 @@ describe('routes', () => {
         },
       },
     })
+
     expect(await ask()).toMatchObject({ status: 500, code: 'route_failed' })
+
     broken = false
     expect(await ask()).toMatchObject({ status: 200, replayed: false })
     expect(ledger.effects).toHaveLength(1)
@@ -369,6 +386,7 @@ describe('fetch', () => {
   test('accepts a Request, a URL or a string', async () => {
     const { fakeApi } = setUp()
     const init = { method: 'POST', headers: { 'idempotency-key': 'k1' }, body: JSON.stringify(charge) }
+
     for (const url of ['https://api.test/v1/charges?x=1', 'https://other.test/base/v1/charges']) {
       expect((await fakeApi.fetch(new Request(url, init))).ok).toBe(true)
       fakeApi.reset()
@@ -379,13 +397,16 @@ describe('fetch', () => {
 
   test('sends nothing if already aborted; on a later abort, rejects with the reason and keeps processing', async () => {
     const { fakeApi, clock, ledger } = setUp({ latencyMs: 1000 })
+
     await expect(post(fakeApi.fetch, { signal: AbortSignal.abort('gone') })).rejects.toBe('gone')
     expect(ledger.requests).toHaveLength(0)
+
     const giving = new AbortController()
     const asked = post(fakeApi.fetch, { signal: giving.signal })
     await settle()
     giving.abort('enough')
     await expect(asked).rejects.toBe('enough')
+
     clock.advance(1000)
     await settle()
     expect(ledger.effects).toHaveLength(1)
@@ -396,6 +417,7 @@ describe('fetch', () => {
     const { signal } = new AbortController()
     const added = vi.spyOn(signal, 'addEventListener')
     const removed = vi.spyOn(signal, 'removeEventListener')
+
     for (let at = 0; at < 20; at++) await fakeApi.fetch('https://api.test/v1/charges', { method: 'POST', signal })
     await settle()
     const ours = added.mock.calls.filter(([, listener]) => removed.mock.calls.some(([, gone]) => gone === listener))
@@ -416,12 +438,14 @@ describe('reset', () => {
 
   test('forgetKeys keeps the ledger', async () => {
     const { ask, fakeApi } = setUp()
+
     await ask()
     await ask({ key: 'k2' })
     fakeApi.forgetKeys('k1')
     await ask()
     await ask({ key: 'k2' })
     expect(fakeApi.ledger.effects).toHaveLength(3)
+
     fakeApi.forgetKeys()
     expect(fakeApi.keyState('k2')).toBeUndefined()
   })
@@ -452,8 +476,10 @@ describe('the clock', () => {
     const woke = vi.fn()
     const timers = vi.spyOn(globalThis, 'setTimeout')
     void clock.sleep(2 ** 31 + 1000).then(woke)
+
     await vi.advanceTimersByTimeAsync(2 ** 31)
     expect(woke).not.toHaveBeenCalled()
+
     await vi.advanceTimersByTimeAsync(1000)
     expect(woke).toHaveBeenCalledOnce()
     expect(timers.mock.calls.map(([, ms]) => ms)).toEqual([2 ** 31 - 1, 1001])

@@ -60,11 +60,14 @@ async function askBare(port: number, key: string): Promise<{ text: string; end: 
 describe('over HTTP', () => {
   test('responds as it does in memory, and keeps its state across server restarts', async () => {
     const { fakeApi, server, ask, ledger } = await setUp()
+
     expect(await shortOf(await ask())).toEqual({ status: 200, id: 'ch_000001', replayed: false })
     expect(await shortOf(await ask())).toEqual({ status: 200, id: 'ch_000001', replayed: true })
+
     const { port } = server
     await server.close()
     await expect(ask()).rejects.toThrow(TypeError)
+
     running.push(await startServer(fakeApi, { port }))
     expect(await shortOf(await ask())).toMatchObject({ replayed: true })
     expect(ledger.effects).toHaveLength(1)
@@ -105,10 +108,12 @@ describe('on a socket', () => {
 
   test('cutBody sends fewer bytes than its Content-Length', async () => {
     const { server, ask } = await setUp([cutBody({ attempt: 1 })])
+
     const { text } = await askBare(server.port, 'bare')
     const [head = '', body] = text.split('\r\n\r\n')
     expect(Number(/content-length: (\d+)/i.exec(head)?.[1])).toBeGreaterThan(10)
     expect(body).toBe('{"id":"ch_')
+
     const answer = await ask()
     expect(answer.status).toBe(200)
     await expect(answer.json()).rejects.toThrow(TypeError)
@@ -164,6 +169,7 @@ describe('on a socket', () => {
       status(204, { attempt: 3 }),
       status(200, { attempt: 4, body: '' }),
     ])
+
     const answers = [await ask(), await ask(), await ask(), await ask()]
     expect(answers.map((answer) => answer.status)).toEqual([502, 503, 204, 200])
     expect(answers[1]?.headers.get('retry-after')).toBe('2')
@@ -209,10 +215,12 @@ describe('CORS', () => {
 
   test('allows the Idempotency-Key header, exposes response headers, and does not record preflights', async () => {
     const { server, ask, ledger } = await setUp()
+
     const allowed = await preflight(server.url)
     expect(allowed.status).toBe(204)
     expect(allowed.headers.get('access-control-allow-origin')).toBe('https://shop.test')
     expect(allowed.headers.get('access-control-allow-headers')).toMatch(/idempotency-key/i)
+
     const answer = await ask({ headers: { origin: 'https://shop.test' } })
     expect(answer.headers.get('access-control-expose-headers')).toBe('Retry-After, Idempotent-Replayed, Date')
     expect(ledger.requests).toHaveLength(1)

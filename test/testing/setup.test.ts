@@ -45,6 +45,7 @@ test('Vitest: gives each test file its own journal, and registers the matchers',
     expect(status, output).toBe(0)
     expect(output).toMatch(/2 passed/)
   }
+
   // Vitest kills its workers, so the second run leaves its folders behind. Those of the first run were cleaned up.
   expect(readdirSync(folder).filter((name) => name.startsWith('billonce-test-')).length).toBeLessThanOrEqual(2)
 })

@@ -94,10 +94,12 @@ describe('grouping requests into batches', () => {
   test('batches requests made within maxWaitMs, and returns a response for each', async () => {
     const { wire, send, told } = setUp()
     const first = send('a')
+
     await advanceTime(1)
     const second = send('b')
     expect(await told(first, second)).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}'])
     expect(wire).toMatchObject([{ url: URL_OF_MANY, keys: ['a', 'b'] }])
+
     const { headers, ...init } = wire[0]?.init ?? { headers: {} }
     expect(headers).toEqual({
       accept: 'application/json',
@@ -110,6 +112,7 @@ describe('grouping requests into batches', () => {
   test('sends a request unbatched if no other arrives within maxWaitMs', async () => {
     const { wire, send, told } = setUp()
     const first = send('a')
+
     await advanceTime(3)
     expect(await told(first, send('b'))).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}'])
     expect(wire).toMatchObject([
@@ -180,6 +183,7 @@ describe('grouping requests into batches', () => {
       headers: { 'content-type': type, 'idempotency-key': 'a' },
     })
     void inBatches(url, own)
+
     await flushPending()
     expect(wire).toHaveLength(1)
     expect(wire[0]?.[0]).toBe(url)
@@ -206,16 +210,20 @@ describe('grouping requests into batches', () => {
       }),
     )
     const first = [send('a'), send('b'), send('a')]
+
     await advanceTime(10)
     const second = [send('a'), send('c'), send('d'), send('b')]
     await advanceTime(10)
     expect(wire.map(({ keys }) => keys)).toEqual([['a'], ['a', 'b'], ['a'], ['b'], ['c', 'd']])
+
     answers[0]?.()
     expect(await told(...first)).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_b"}', '200 {"id":"us_a"}'])
+
     // The first batch has ended, so its keys can be batched again.
     const third = [send('a'), send('b')]
     await advanceTime(10)
     expect(wire.at(-1)?.keys).toEqual(['a', 'b'])
+
     for (const answer of answers) answer()
     await told(...second, ...third)
   })
@@ -269,12 +277,14 @@ describe('aborting batched requests', () => {
     const gone = new AbortController()
     const first = send('a', { signal: gone.signal })
     const second = send('b')
+
     await advanceTime(10)
     gone.abort('timeout')
     await expect(first).rejects.toBe('timeout')
     expect(wire[0]?.init.signal?.aborted).toBe(false)
     // The retry goes alone, although `c` could share a batch with it.
     expect(await told(send('a'), send('c'))).toEqual(['200 {"id":"us_a"}', '200 {"id":"us_c"}'])
+
     answer()
     expect(await told(second)).toEqual(['200 {"id":"us_b"}'])
     expect(wire.map(({ keys }) => keys)).toEqual([['a', 'b'], ['a'], ['c']])
@@ -285,12 +295,15 @@ describe('aborting batched requests', () => {
     const { wire, send, told } = setUp((seen) => (isStuck ? new Promise<Response>(() => {}) : takeAll(seen)))
     const [one, other] = [new AbortController(), new AbortController()]
     const replies = told(send('a', { signal: one.signal }), send('b', { signal: other.signal }))
+
     await advanceTime(10)
     one.abort()
     expect(wire[0]?.init.signal?.aborted).toBe(false)
+
     other.abort()
     expect(wire[0]?.init.signal?.aborted).toBe(true)
     expect(await replies).toEqual(['lost', 'lost'])
+
     isStuck = false
     await told(send('a'), send('b'))
     expect(wire.map(({ keys }) => keys)).toEqual([
@@ -320,6 +333,7 @@ describe('aborting batched requests', () => {
     const { send } = setUp((seen) => (kinds[batch % kinds.length] ?? takeAll)(seen))
     const stop = new AbortController()
     const items: WeakRef<object>[] = []
+
     for (batch = 0; batch < 1000; batch += 1) {
       const own = new AbortController()
       const replies = [1, 2, 3].map((number) => {
@@ -334,6 +348,7 @@ describe('aborting batched requests', () => {
     }
     expect(getEventListeners(stop.signal, 'abort')).toEqual([])
     expect(vi.getTimerCount()).toBe(0)
+
     await flushPending()
     collect()
     expect(items.filter((item) => item.deref() !== undefined).length).toBeLessThan(10)
@@ -379,6 +394,7 @@ describe('splitting a batch response into item responses', () => {
     const { send, told } = setUp(() =>
       json({ items: [item('d'), item('b'), item('x'), null, 7, item('b'), item('a', 402)] }),
     )
+
     expect(await told(send('a'), send('b'), send('c'), send('d'))).toEqual([
       '402 {"id":"us_a"}',
       'lost',
@@ -416,6 +432,7 @@ describe('splitting a batch response into item responses', () => {
       )
     const { send, told } = setUp(answer)
     const replies = [send('a'), send('b')]
+
     await told()
     const [first, second] = await Promise.all(replies)
     const ofBatch = { date: 'Mon, 30 Nov 2026 00:00:00 GMT', 'x-request-id': 'req_1' }
@@ -449,6 +466,7 @@ describe('splitting a batch response into item responses', () => {
     }
     const { wire, send, told } = setUp(() => new Response(page, { status, headers }))
     const replies = [send('a'), send('b')]
+
     await told()
     for (const response of await Promise.all(replies)) {
       expect(response.status).toBe(status)
@@ -470,7 +488,9 @@ describe('splitting a batch response into item responses', () => {
     })
     const first = send('a')
     const moved = send('b')
+
     expect(await told(first, send('c'))).toEqual(['200 {"id":"us_a"}', 'lost'])
+
     const { type, status } = answer()
     expect(await moved).toMatchObject({ type, status })
     expect(wire.map(({ keys }) => keys)).toEqual([['a', 'b', 'c'], ['a'], ['b'], ['c']])
@@ -482,6 +502,7 @@ describe('splitting a batch response into item responses', () => {
       const { wire, send, told } = setUp((seen) =>
         isBatch(seen) || seen.keys[0] === 'b' ? json({ error: { code: 'bad' } }, status) : takeAll(seen),
       )
+
       expect(await told(send('a'), send('b'), send('c'))).toEqual([
         '200 {"id":"us_a"}',
         `${status} {"error":{"code":"bad"}}`,
@@ -502,8 +523,10 @@ describe('splitting a batch response into item responses', () => {
     })
     const { wire, send, told } = setUp(batches(() => new Response(body, { status: 400 })))
     const replies = [send('a'), send('b')]
+
     await advanceTime(100)
     expect(wire).toHaveLength(1)
+
     end()
     expect(await told(...replies)).toEqual(['lost', 'lost'])
     expect(wire).toHaveLength(1)
@@ -517,6 +540,7 @@ describe('splitting a batch response into item responses', () => {
         return json({ error: { code: 'bad' } }, 400)
       }),
     )
+
     expect(await told(send('a', { signal: gone.signal }), send('b'))).toEqual(['lost', '200 {"id":"us_b"}'])
     expect(wire.map(({ keys }) => keys)).toEqual([['a', 'b'], ['b']])
   })
@@ -535,6 +559,7 @@ describe('splitting a batch response into item responses', () => {
         return json({ error: { code: 'bad' } }, seen.keys[0] === 'b' ? 400 : 503, { 'retry-after': '7' })
       })
       const replies = [send('a'), send('b'), send('c')]
+
       expect(await told(...replies)).toEqual(['200 {"id":"us_a"}', 'lost', '503 {"error":{"code":"bad"}}'])
       expect((await replies[2])?.headers.get('retry-after')).toBe('7')
     },
@@ -565,6 +590,7 @@ describe('splitting a batch response into item responses', () => {
     })
     const { send } = setUp(batches(() => new Response(blanks)))
     const all = Promise.allSettled([send('a'), send('b')])
+
     await advanceTime(2)
     expect((await all).map((one) => one.status)).toEqual(['rejected', 'rejected'])
     expect(isClosed).toBe(true)
@@ -575,10 +601,13 @@ describe('splitting a batch response into item responses', () => {
       throw new Error('a bug')
     }
     const reading = setUp(takeAll, {}, { ...standardBatches(), read: thrown })
+
     expect(await reading.told(reading.send('a'), reading.send('b'))).toEqual(['lost', 'lost'])
+
     const writing = setUp(takeAll, {}, { ...standardBatches(), textOf: thrown })
     await writing.told(writing.send('a'), writing.send('b'))
     expect(writing.wire.map(({ keys }) => keys)).toEqual([['a'], ['b']])
+
     const refusing = setUp(
       batches(() => json({ error: { code: 'bad' } }, 400)),
       {},
@@ -602,6 +631,7 @@ describe('items that waited for more than ten seconds', () => {
     jump()
     // This one arrives after the clock jump and joins the same batch.
     const inTime = send('c')
+
     expect(await told(...late, inTime)).toEqual(['lost', 'lost', '200 {"id":"us_c"}'])
     expect(wire).toMatchObject([{ url: URL_OF_ONE, keys: ['c'] }])
     vi.restoreAllMocks()
@@ -614,6 +644,7 @@ describe('items that waited for more than ten seconds', () => {
         return json({ error: { code: 'bad' } }, 400)
       }),
     )
+
     expect(await told(send('a'), send('b'))).toEqual(['lost', 'lost'])
     expect(wire).toHaveLength(1)
   })
@@ -673,6 +704,7 @@ test('supports custom rules with their own paths, key header and content type', 
       headers: { 'content-type': 'application/json', 'x-key': key },
     })
   const replies = [send('a'), send('b')]
+
   await advanceTime(10)
   for (const reply of replies) expect(await (await reply).text()).toBe('{"id":"taken"}')
   expect(wire).toMatchObject([
@@ -704,10 +736,12 @@ test.each([
     const { send, wire } = setUp(takeAll, options)
     const together = (name: string, length: number) =>
       Promise.all(Array.from({ length }, (_, nth) => send(`${name}-${nth}`)))
+
     await Promise.all([together('before', before), advanceTime(2)])
     const replies = together('now', now)
     await flushPending()
     expect(wire).toHaveLength(1 + atOnce)
+
     await Promise.all([replies, advanceTime(2)])
     expect(wire.map(({ keys }) => keys.length)).toEqual([before, now])
   },

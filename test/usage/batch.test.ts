@@ -89,6 +89,7 @@ const asOne =
 
 test('sends concurrent calls in one batch, and gives each its own outcome', async () => {
   const { billing, fakeApi, wire } = setUpBatches({ routes: choosy })
+
   const outcomes = await settled(
     Promise.all([
       record(billing, 1),
@@ -114,6 +115,7 @@ test('batches awaited calls regardless of the concurrency option', async () => {
 
 test('batches background writes up to the concurrency limit', { tags: 'full' }, async () => {
   const { billing, fakeApi, wire } = setUpBatches()
+
   await settled(
     Promise.all(
       numbers(400).map((number) =>
@@ -187,6 +189,7 @@ test('retries only the items that the batch response omits', async () => {
 test('rejects only the invalid item when the server rejects the whole batch', async () => {
   const between = asOne(() => Response.json({ error: { code: 'invalid' } }, { status: 422 }))
   const { billing, fakeApi, wire } = setUpBatches({ routes: choosy }, {}, { between })
+
   const outcomes = await settled(
     Promise.all(numbers(10).map((number) => record(billing, number, number === 4 ? { meter: 'unknown' } : {}))),
   )
@@ -204,6 +207,7 @@ test('delivers the other items if one item makes every batch fail with an HTML 4
     return async (input, init) => (bodyOf(init).includes('unknown') ? page() : await fakeApi.fetch(input, init))
   }
   const { billing, fakeApi } = setUpBatches({}, {}, { between })
+
   await settled(
     Promise.all(
       numbers(100).map((number) =>
@@ -233,6 +237,7 @@ test.each<[what: string, code: number, of: StatusOptions]>([
     status(400, { kind: 'usage', times: 1, when: ({ number }) => number > 3, body: { error: { code: 'odd' } } }),
   ]
   const { billing, fakeApi } = setUpBatches({ faults })
+
   const outcomes = await settled(Promise.all([record(billing, 1), record(billing, 2)]))
   expect(outcomes).toMatchObject([
     { status: 'succeeded', attempts: 2 },
@@ -244,6 +249,7 @@ test.each<[what: string, code: number, of: StatusOptions]>([
 test('defers all items until Retry-After if the batch gets a 429', async () => {
   const faults = [status(429, { ...OF_BATCHES, times: 1, headers: { 'retry-after': '30' } })]
   const { billing, fakeApi } = setUpBatches({ faults })
+
   const outcomes = await settled(Promise.all(numbers(5).map((number) => record(billing, number))))
   for (const outcome of outcomes) {
     expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
@@ -253,6 +259,7 @@ test('defers all items until Retry-After if the batch gets a 429', async () => {
     )
   }
   expect(fakeApi.ledger.effects).toEqual([])
+
   billing.start()
   await advanceTime(60_000)
   expectOnce(fakeApi, 5)
@@ -272,6 +279,7 @@ test('reports a cached 500 only to the item that it belongs to', async () => {
 test('batches only usage, and never mixes credentials in a batch', async () => {
   const { billing, fakeApi, wire, anotherInBatches } = setUpBatches()
   const other = anotherInBatches({ scope: 'org_7/test', credentials: { authorization: 'Bearer sk_other' } })
+
   const outcomes = await settled(
     Promise.all([
       record(billing, 1),
@@ -284,14 +292,17 @@ test('batches only usage, and never mixes credentials in a batch', async () => {
     ]),
   )
   expect(new Set(outcomes.map(({ status: outcome }) => outcome))).toEqual(new Set(['succeeded']))
+
   const sent = wire().map(({ path, items }) => [path, ...new Set(items.map(({ account }) => account))])
   expect(sent.filter(([path]) => path === '/v1/usage/batch').map((batch) => batch.length)).toEqual([2, 2])
+
   const paths = sent.map(([path]) => path)
   expect(paths.filter((path) => path !== '/v1/usage/batch')).toEqual([
     '/v1/charges',
     '/v1/credits/consume',
     '/v1/charges',
   ])
+
   const accountOf = (name: string) => fakeApi.ledger.effectsOf({ name })[0]?.account
   expect(accountOf('job-1')).toBe(accountOf('job-3'))
   expect(accountOf('job-2')).toBe(accountOf('job-4'))
@@ -303,6 +314,7 @@ test('times out one item without affecting the others in its batch', async () =>
     faults: [delay(5000, { kind: 'usage', attempt: 1 })],
   })
   const hasty = anotherInBatches({ retry: { attemptTimeoutMs: 1000, maxAttempts: 50 } })
+
   const outcomes = await settled(Promise.all([record(hasty, 1), record(billing, 2), record(billing, 3)]))
   expect(outcomes.map(({ status: outcome }) => outcome)).toEqual(['succeeded', 'succeeded', 'succeeded'])
   expect(outcomes[0]?.attempts).toBeGreaterThan(1)
@@ -320,6 +332,7 @@ test('times out one item without affecting the others in its batch', async () =>
 test('never puts a key in a batch twice if two clients share the fetch', async () => {
   const { billing, fakeApi, wire, anotherInBatches } = setUpBatches()
   const device = anotherInBatches({ journal: memoryJournal() })
+
   const outcomes = await settled(
     Promise.all([record(billing, 1), record(device, 1), record(billing, 2), record(device, 2)]),
   )
@@ -335,8 +348,10 @@ test('never puts a key in a batch twice if two clients share the fetch', async (
 test('does not send a batch after a one-hour clock jump, and retries its items', async () => {
   const { billing, fakeApi } = setUpBatches({}, {}, { maxWaitMs: 100 })
   const replies = Promise.all([record(billing, 1), record(billing, 2)])
+
   await advanceTime(50)
   expect(fakeApi.ledger.requests).toEqual([])
+
   vi.setSystemTime(Date.now() + 3_600_000)
   await advanceTime(60)
   expect(fakeApi.ledger.requests).toEqual([])
@@ -349,8 +364,10 @@ test('does not send a batch after a one-hour clock jump, and retries its items',
 
 test('lets a client without batching resume items whose batch response was lost', async () => {
   const { billing, fakeApi, anotherClient } = setUpBatches({ faults: [loseResponse()] }, { retry: { maxAttempts: 2 } })
+
   const outcomes = await settled(Promise.all(numbers(5).map((number) => record(billing, number))))
   expect(outcomes).toMatchObject(numbers(5).map(() => ({ status: 'unknown', delivery: 'continues' })))
+
   fakeApi.faults.clear()
   const plain = anotherClient({ fetch: fakeApi.fetch })
   await settled(plain.resume())
@@ -376,6 +393,7 @@ test.each(casesOfRun([1, 2, 3, 4, 5]))(
     ]
     const { billing, fakeApi, anotherInBatches } = setUpBatches({ faults }, { retry: { baseDelayMs: 20 } })
     const other = anotherInBatches()
+
     await settled(
       Promise.all(
         numbers(150).map((number) =>

@@ -95,6 +95,7 @@ describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times })
         const { billing, fakeApi } = setUp({ journal })
         const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
         const counter = new Counter()
+
         for (let time = 0; time < 3; time += 1) {
           await settled(Promise.all([counter.add(exports), counter.add(exports)]))
           await settled(counter.add(exports))
@@ -128,10 +129,12 @@ describe.each([
     const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
     const counter = new Counter()
+
     if (earlier > 0) await settled(counter.add(exports))
     faults.push(first, next)
     await settled(counter.add(exports))
     expect(faults).toEqual([])
+
     if (isLast) {
       await settled(billing.close())
       await advanceTime(3_600_000)
@@ -160,10 +163,12 @@ test.each([
     const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
     const counter = new Counter()
+
     if (earlier > 0) await settled(counter.add(exports))
     faults.push('answer lost', 'fails', 'fails')
     await settled(Promise.all([counter.add(exports), counter.add(exports)]))
     expect(faults).toEqual([])
+
     await settled(counter.add(exports))
     await settled(exports.flush())
     await advanceTime(1000)
@@ -183,8 +188,10 @@ test('does not bill a failed count if the process is killed and the write commit
   let replaces = 0
   const { billing, kill } = startCrashableClient({ fakeApi, journal })
   const exports = meter(billing, 'exports')
+
   await settled(exports.add(1))
   await expect(settled(exports.add(10))).rejects.toMatchObject({ counted: 'no' })
+
   kill()
   await advanceTime(200)
   const next = startCrashableClient({ fakeApi, journal: inner })
@@ -203,9 +210,11 @@ test('bills a count once if the caller retries it immediately after a failure', 
   )
   const { billing, fakeApi } = setUp({ journal })
   const exports = meter(billing, 'exports')
+
   await settled(exports.add(1))
   const failure = await settled(exports.add(10).catch((error: unknown) => error))
   expect(failure).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'no' })
+
   await settled(exports.add(10))
   await advanceTime(200)
   await settled(exports.add(3))
@@ -227,17 +236,21 @@ test.each(FAULTS)(
     const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports', { flushEveryMs: 3_600_000 })
     const counter = new Counter()
+
     await settled(counter.add(exports))
     isAway = true
     for (let time = 0; time < 3; time += 1) await settled(counter.add(exports))
     expect(counter.told).toEqual(['counted', 'perhaps', 'no', 'no'])
     await expect(settled(exports.flush())).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE' })
+
     isAway = false
     await settled(counter.add(exports))
     expect(counter.told[4]).toBe('counted')
+
     await settled(exports.flush())
     await advanceTime(1000)
     expect(fakeApi.ledger.effects).toHaveLength(1)
+
     await counter.expectBillOf(fakeApi, inner)
     expect(counter.longestMs).toBeLessThanOrEqual(60_000)
   },
@@ -276,6 +289,7 @@ const aPlan = fc.record({
 
 test('bills what add() reported, under random journal faults, kills and restarts', { tags: 'full' }, async () => {
   const seen = { counted: 0, no: 0, perhaps: 0 }
+
   await fc.assert(
     fc.asyncProperty(aPlan, async ({ steps, faults, lateMs }) => {
       const fakeApi = createFakeApi()

@@ -64,15 +64,18 @@ async function setStandby(is: 'away' | 'back'): Promise<void> {
 
 test.runIf(isOurServer)('throws counted: "perhaps" while the commit is blocked, and bills nothing twice', async () => {
   const exports = meter(billing, 'exports', { flushEveryMs: 60_000 })
+
   await exports.add(1)
   await setStandby('away')
   await expect(exports.add(10)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'perhaps' })
   await expect(exports.add(100)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', counted: 'no' })
+
   await setStandby('back')
   await exports.add(100)
   await exports.flush()
   await expect.poll(() => fakeApi.ledger.effects.length).toBe(1)
   expect([101, 111]).toContain(fakeApi.ledger.effects[0]?.params['quantity'])
+
   await billing.close()
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
@@ -85,6 +88,7 @@ test.runIf(isOurServer)('charges once if an order is placed again while its firs
   }
   const place = (transaction: pg.PoolClient) =>
     enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-1' })
+
   const first = await begin()
   const { key } = await place(first)
   await setStandby('away')
@@ -93,6 +97,7 @@ test.runIf(isOurServer)('charges once if an order is placed again while its firs
   const second = await begin()
   await second.query("SET LOCAL lock_timeout = '500ms'")
   await expect(place(second)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE' })
+
   await second.query('ROLLBACK')
   second.release()
   await expect(billing.charge(coffee, { operationId: 'order-1', deadlineMs: 1500 })).rejects.toMatchObject({
@@ -100,11 +105,13 @@ test.runIf(isOurServer)('charges once if an order is placed again while its firs
     sentByThisCall: false,
   })
   expect(fakeApi.ledger.requests).toEqual([])
+
   await setStandby('back')
   await committed
   first.release()
   const third = await begin()
   expect(await place(third)).toMatchObject({ key })
+
   await third.query('COMMIT')
   third.release()
   await billing.resume()

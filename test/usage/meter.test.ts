@@ -29,18 +29,23 @@ describe('a meter', () => {
   test('sends the sum after flushEveryMs, after flushAt counts, and on flush()', async () => {
     const { billing, fakeApi } = setUp()
     const exports = meterOf(billing, { flushEveryMs: 5000, flushAt: 10 })
+
     for (let time = 0; time < 3; time += 1) await exports.add(2)
     await advanceTime(4000)
     expect(fakeApi.ledger.requests).toHaveLength(0)
+
     await advanceTime(2000)
     expect(quantitiesOf(fakeApi)).toEqual([6])
+
     for (let time = 0; time < 10; time += 1) await exports.add()
     await advanceTime(500)
     expect(quantitiesOf(fakeApi)).toEqual([6, 10])
+
     await exports.add(7)
     await exports.flush()
     await advanceTime(100)
     expect(quantitiesOf(fakeApi)).toEqual([6, 10, 7])
+
     await exports.flush()
     await advanceTime(60_000)
     expect(fakeApi.ledger.requests).toHaveLength(3)
@@ -50,14 +55,18 @@ describe('a meter', () => {
   test('sends a batch after ten seconds or 1,000 counts by default', async () => {
     const { billing, fakeApi } = setUp()
     const exports = meter(billing, 'exports')
+
     await settled(exports.add())
     await advanceTime(9900)
     expect(quantitiesOf(fakeApi)).toEqual([])
+
     await advanceTime(200)
     expect(quantitiesOf(fakeApi)).toEqual([1])
+
     await settled(Promise.all(Array.from({ length: 999 }, async () => exports.add())))
     await advanceTime(100)
     expect(quantitiesOf(fakeApi)).toEqual([1])
+
     await settled(exports.add())
     await advanceTime(100)
     expect(quantitiesOf(fakeApi)).toEqual([1, 1000])
@@ -68,6 +77,7 @@ describe('a meter', () => {
       fakeApi: { faults: [loseResponse({ attempt: 1 }), status(503, { attempt: 2 })] },
     })
     const exports = meterOf(billing)
+
     await exports.add(3)
     await exports.flush()
     await exports.add(4)
@@ -91,6 +101,7 @@ describe('a meter', () => {
   test('sends the time of the first count as occurredAt if the dated option is set', async () => {
     const { billing, fakeApi } = setUp()
     const exports = meterOf(billing, { dated: true, flushEveryMs: 60_000 })
+
     await advanceTime(1000)
     const atMs = Date.now()
     await exports.add()
@@ -106,9 +117,11 @@ describe('a meter', () => {
   test('rejects add() after close(), and sends the open batch after the next start', async () => {
     const { billing, anotherClient, fakeApi } = setUp()
     const exports = meterOf(billing)
+
     await exports.add(3)
     await settled(billing.close())
     await expect(exports.add(1)).rejects.toMatchObject({ code: 'ERR_CLIENT_CLOSED' })
+
     const stop = anotherClient().start()
     await advanceTime(60_000)
     expect(quantitiesOf(fakeApi)).toEqual([3])
@@ -134,6 +147,7 @@ describe('a meter', () => {
     const idle = meterOf(billing, { id: 'idle' })
     const busy = meterOf(billing, { id: 'busy' })
     const busyCount = busy.add(3)
+
     await advanceTime(0)
     const closed = billing.close()
     await advanceTime(500)
@@ -159,6 +173,7 @@ describe('a meter', () => {
       isWell || (method !== 'insert' && method !== 'replace') ? run() : write(),
     )
     const { billing, anotherClient, fakeApi } = setUp({ journal })
+
     await meterOf(billing).add(3)
     isWell = false
     await settled(billing.close({ withinMs: 5000 }))
@@ -176,9 +191,11 @@ describe('a meter', () => {
     )
     const { billing, fakeApi } = setUp({ journal })
     const exports = meterOf(billing, { flushEveryMs: 1000 })
+
     await exports.add(3)
     isFailing = true
     await expect(exports.flush()).rejects.toMatchObject({ name: 'JournalUnavailableError' })
+
     await advanceTime(5000)
     isFailing = false
     await advanceTime(2000)
@@ -188,11 +205,13 @@ describe('a meter', () => {
   test('throws BackpressureError instead of opening a batch when the backlog is full', async () => {
     const { billing, fakeApi } = setUp({ client: { maxBacklog: 1 }, fakeApi: { faults: [status(503)] } })
     const exports = meterOf(billing, { flushEveryMs: 1000 })
+
     await exports.add(1)
     // Adding to the open batch does not grow the backlog.
     await exports.add(2)
     await exports.flush()
     await expect(exports.add(10)).rejects.toBeInstanceOf(BackpressureError)
+
     fakeApi.faults.clear()
     await advanceTime(120_000)
     await exports.add(4)
@@ -204,6 +223,7 @@ describe('a meter', () => {
     const { billing, fakeApi } = setUp()
     const metadata = { region: 'eu' }
     const exports = meterOf(billing, { metadata })
+
     await exports.add(1)
     metadata.region = 'us'
     await exports.add(2)
@@ -232,9 +252,11 @@ describe('a meter', () => {
     void exports.flush().then(() => {
       hasEnded = true
     })
+
     await advanceTime(500)
     clearInterval(counting)
     expect(hasEnded).toBe(true)
+
     await advanceTime(180_000)
     expect(quantitiesOf(fakeApi).reduce<number>((sum, one) => sum + Number(one), 0)).toBe(counted)
     expect(fakeApi.ledger.effects.length).toBeLessThanOrEqual(3)
@@ -243,9 +265,11 @@ describe('a meter', () => {
   test('throws for invalid quantities and options, and counts nothing', async () => {
     const { billing, fakeApi } = setUp()
     const exports = meterOf(billing)
+
     for (const wrong of [-1, 0.5, Number.NaN, '1e3', ''] as const) {
       await expect(exports.add(wrong)).rejects.toBeInstanceOf(InvalidInputError)
     }
+
     await exports.flush()
     await advanceTime(1000)
     expect(fakeApi.ledger.requests).toHaveLength(0)
@@ -266,6 +290,7 @@ describe('storing the counts of a meter', () => {
     })
     const { billing } = setUp({ journal })
     const exports = meter(billing, 'exports')
+
     await settled(Promise.all(Array.from({ length: 500 }, async () => exports.add(1))))
     expect(commits).toBeLessThanOrEqual(2)
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 0 }])
@@ -274,6 +299,7 @@ describe('storing the counts of a meter', () => {
   test('bills both batches if two servers open one in the same millisecond', async () => {
     const { journal, fakeApi } = setUp()
     const servers = []
+
     for (let server = 0; server < 2; server += 1) {
       // Reload the modules, so that the two clients share no state, like separate processes.
       vi.resetModules()
@@ -284,6 +310,7 @@ describe('storing the counts of a meter', () => {
     const beganAtMs = Date.now()
     await settled(Promise.all(servers.map(async (exports) => exports.add(3))))
     expect(Date.now()).toBe(beganAtMs)
+
     await settled(Promise.all(servers.map(async (exports) => exports.flush())))
     await advanceTime(60_000)
     expect(quantitiesOf(fakeApi)).toEqual([3, 3])
@@ -293,6 +320,7 @@ describe('storing the counts of a meter', () => {
   test('delivers stored counts after the process is killed and restarted', async () => {
     const { billing, anotherClient, fakeApi } = setUp()
     const exports = meter(billing, 'exports', { flushEveryMs: 60_000 })
+
     for (let time = 0; time < 5; time += 1) await settled(exports.add(1))
     // Clear the first client's timers to simulate a crash. Another process takes over.
     const stop = anotherClient().start()
@@ -301,6 +329,7 @@ describe('storing the counts of a meter', () => {
     const again = anotherClient().start()
     await advanceTime(200_000)
     expect(quantitiesOf(fakeApi)).toEqual([5])
+
     stop()
     again()
   })
@@ -320,6 +349,7 @@ describe('storing the counts of a meter', () => {
     })
     const exports = meter(anotherClient({ journal }), 'exports')
     let counted = 0
+
     for (let time = 0; time < 40; time += 1) {
       await settled(Promise.all([exports.add(1), exports.add(2)]))
       counted += 3
@@ -343,6 +373,7 @@ describe('storing the counts of a meter', () => {
     })
     const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports')
+
     if (method === 'replace') await settled(exports.add(1))
     isFailing = true
     await settled(exports.add(2))
@@ -359,9 +390,11 @@ describe('storing the counts of a meter', () => {
     )
     const { billing, fakeApi } = setUp({ journal })
     const exports = meter(billing, 'exports')
+
     await settled(exports.add(1))
     isFailing = true
     await expect(settled(exports.add(2))).rejects.toBeInstanceOf(JournalUnavailableError)
+
     isFailing = false
     await settled(exports.add(4))
     await settled(exports.flush())
@@ -372,6 +405,7 @@ describe('storing the counts of a meter', () => {
   test.each(['is being sent', 'was canceled'])('does not modify a batch that %s when 0 is added', async (what) => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 1000 } })
     const exports = meter(billing, 'exports', { flushEveryMs: 5000 })
+
     await settled(exports.add(3))
     const [view] = await listAllEntries(billing)
     const other = anotherClient()
@@ -404,12 +438,14 @@ describe('storing the counts of a meter', () => {
     const { billing, fakeApi } = setUp({ journal })
     const stop = billing.start()
     const exports = meter(billing, 'exports')
+
     await settled(exports.add(1))
     isFailing = true
     await expect(settled(exports.add(2))).rejects.toMatchObject({
       code: 'ERR_JOURNAL_UNAVAILABLE',
       counted: 'perhaps',
     })
+
     isFailing = false
     await settled(exports.add(4))
     await advanceTime(60_000)
@@ -425,6 +461,7 @@ describe('storing the counts of a meter', () => {
     })
     const { billing, fakeApi } = setUp({ client: { credentials } as object })
     const exports = meter(billing, 'exports')
+
     await settled(exports.add(3))
     await settled(exports.flush())
     await advanceTime(30 * 3_600_000)
@@ -436,10 +473,12 @@ describe('storing the counts of a meter', () => {
   test('bills the whole sum after 30 hours of 429 responses', { tags: 'full' }, async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { headers: { 'retry-after': '3600' } })] } })
     const exports = meterOf(billing)
+
     await exports.add(3)
     await exports.add(4)
     await advanceTime(30 * 3_600_000)
     expect(quantitiesOf(fakeApi)).toEqual([])
+
     fakeApi.faults.clear()
     await advanceTime(2 * 3_600_000)
     expect(quantitiesOf(fakeApi)).toEqual([7])
@@ -449,11 +488,13 @@ describe('storing the counts of a meter', () => {
   test('freezes a batch that another process has tried to send, and bills later counts separately', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(401)] } })
     const exports = meterOf(billing, { flushEveryMs: 3_600_000 })
+
     await exports.add(3)
     // The batch is due, and another process is faster than the timer of the meter.
     vi.setSystemTime(Date.now() + 3_600_000)
     await settled(anotherClient().resume())
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 1 }])
+
     fakeApi.faults.clear()
     await exports.add(4)
     await exports.flush()
@@ -471,6 +512,7 @@ describe('storing the counts of a meter', () => {
   test('does not send a canceled batch, and opens a new one for the next count', async () => {
     const { billing, fakeApi } = setUp()
     const exports = meter(billing, 'exports')
+
     await settled(exports.add(1))
     const [view] = await listAllEntries(billing)
     await settled(billing.cancel({ key: view!.key }))

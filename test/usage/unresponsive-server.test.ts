@@ -49,6 +49,7 @@ test('bounds sockets and memory while the server hangs, and delivers all events 
     mostSockets = Math.max(mostSockets, sockets)
     socket.on('close', () => (sockets -= 1))
   })
+
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
   const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
   const billing = createBillingClient({

@@ -10,9 +10,11 @@ test('the packed middleware compiles and bills with ai 6', { tags: 'long', timeo
   onTestFinished(() => database.stop())
   const cwd = installApp('ai-6')
   onTestFinished(() => removeTree(cwd))
+
   expect(runCompiler(cwd, ['--strict', '--skipLibCheck', '--module', 'nodenext', '--types', 'node', 'app.ts'])).toEqual(
     [],
   )
+
   const output = execFileSync(process.execPath, ['app.js', database.url], { cwd, encoding: 'utf8' })
   expect(JSON.parse(output)).toEqual({ generated: 158, streamed: 158, stopped: 140, required: 1000 + 1024 })
 })

@@ -161,6 +161,7 @@ describe('the hold', () => {
       const generator = generating(finish(1, 1), async () => heldTokens.push(((await getBalance()).held - 100) / 4))
       const model = bill(Object.assign(generator, { provider }))
       const call = { ...params, providerOptions: { other: {}, [name ?? provider.split('.')[0]!]: options } }
+
       await model.doGenerate(call)
       await model.doGenerate({ ...call, maxOutputTokens: 1000 })
       expect(heldTokens).toEqual([4096 + above + within, 1000 + above])
@@ -205,6 +206,7 @@ describe('the hold', () => {
       output: Output.object({ schema }),
     }
     const call = generateText({ model: bill(streaming([])), prompt, ...schemas })
+
     await expect(call).rejects.toMatchObject({ required: expect.closeTo(1124 + 2000, -2) })
   })
 
@@ -217,6 +219,7 @@ describe('the hold', () => {
       doGenerate: (call) => generating(finish(100, call.maxOutputTokens)).doGenerate(call),
     })
     const calls = Array.from({ length: 20 }, () => generateText({ model: bill(model), prompt, maxOutputTokens: 1000 }))
+
     const errors = (await Promise.allSettled(calls)).flatMap((end) => (end.status === 'rejected' ? [end.reason] : []))
     const costs = model.doGenerateCalls.map((call) => 100 + 4 * call.maxOutputTokens!)
     expect(costs.length).toBeGreaterThanOrEqual(minServed)
@@ -281,6 +284,7 @@ describe('a call that does not finish', () => {
       return streaming([hang]).doStream(params)
     }
     const model = bill(new MockLanguageModelV4({ doStream }))
+
     const { stream } = await model.doStream({ ...params, abortSignal: stop.signal })
     await expect(readAll(stream)).rejects.toBe(stop.signal.reason)
     expect(await getSpent()).toBe(100)
@@ -330,6 +334,7 @@ describe('an agent', () => {
     const settings = { prompt, tools: createTools(), stopWhen: stepCountIs(5), onError() {} }
     const { stream } = streamText({ model: bill(model), ...settings })
     const onError = (error: unknown) => (error instanceof InsufficientCreditsError ? `${error.balance} left` : 'failed')
+
     const chunks = await readAll(toUIMessageStream({ stream, onError }))
     expect(chunks).toContainEqual({ type: 'error', errorText: `${left} left` })
     expect(model.doStreamCalls.map((call) => call.maxOutputTokens)).toEqual(limits.map((n) => expect.closeTo(n, -1)))

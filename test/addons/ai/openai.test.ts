@@ -60,6 +60,7 @@ test.each(['client', 'server'])('a stream that the %s breaks off costs the estim
     if (side === 'server') breakOff = () => response.destroy()
   })
   const onChunk = ({ chunk }: { chunk: { type: string } }) => void (chunk.type === 'text-delta' && breakOff())
+
   await streamText({ model, prompt, abortSignal: stop.signal, onChunk, onError() {} }).consumeStream()
   expect(await getSpent()).toBe(90)
 })
@@ -70,6 +71,7 @@ test('generateText pays for its input if the response breaks, or if it is stoppe
     (response) => response.end('{"choices":'),
     () => stop.abort(),
   )
+
   await expect(generateText({ model, prompt, maxRetries: 0 })).rejects.toMatchObject({ statusCode: 200 })
   expect(await getSpent()).toBe(50)
   await expect(generateText({ model, prompt, abortSignal: stop.signal })).rejects.toMatchObject({ name: 'AbortError' })

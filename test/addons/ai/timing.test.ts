@@ -40,8 +40,10 @@ test('silent calls keep their holds, and leave no timer behind', { tags: 'full' 
     generateText({ model: bill(generating(finish(130, 7), think)), prompt }).then((result) => result.text),
     streamText({ model: bill(streaming([think, ...text, finish(130, 7)])), prompt }).text,
   ]
+
   await advance(140_000)
   expect((await getBalance()).held).toBe(2 * (100 + 4 * 4096))
+
   await advance(30_000)
   expect(vi.getTimerCount()).toBe(0)
   expect([await Promise.all(answers), await getSpent()]).toEqual([[ANSWER, ANSWER], 316])
@@ -54,8 +56,10 @@ test(
     const { bill, getSpent } = await setUp()
     const model = generating(finish(20, 10), () => sleep(1000))
     const answers = Promise.all(Array.from({ length: 20 }, () => generateText({ model: bill(model), prompt })))
+
     await advance(500)
     expect(model.doGenerateCalls.filter((call) => call.maxOutputTokens === undefined)).toHaveLength(3)
+
     await advance(6000)
     await answers
     expect(await getSpent()).toBe(20 * 60)
@@ -124,9 +128,11 @@ test('ends a stream two seconds into an outage, and settles afterwards', async (
   const { bill, startOutage, getSpent, errors } = await setUp()
   const model = bill(streaming([...text, () => startOutage(20_000), finish(500, 100)]))
   const parts: { type: string }[] = []
+
   const reading = readAll((await model.doStream({ prompt: [] })).stream, parts)
   await advance(1500)
   expect(parts.at(-1)?.type).toBe('text-end')
+
   await advance(1000)
   await reading
   await advance(25_000)
@@ -145,6 +151,7 @@ test('a refusal during a short outage is free', async () => {
     throw new Error('refused')
   })
   const failure = generateText({ model: bill(model), prompt }).catch(String)
+
   await advance(15_000)
   expect([await failure, await getSpent()]).toEqual(['Error: refused', 0])
 })

@@ -42,8 +42,10 @@ export function testCreditsInCallbacks<Tx>(getBackend: () => Backend<Tx>): void 
     })
     onTestFinished(() => payments.close())
     const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
+
     await payments.charge('pack-1', { amount: 900, currency: 'eur', customer: 'cus_1', paymentMethod })
     expect(await getAvailable()).toBe(0)
+
     await payments.resume()
     expect(await getAvailable()).toBe(100)
   })
@@ -51,6 +53,7 @@ export function testCreditsInCallbacks<Tx>(getBackend: () => Backend<Tx>): void 
   test('a grant that is still running when its handler throws adds nothing', async () => {
     const { options, getAvailable, onError } = setUp()
     const [inbox, credits] = [createInbox({ ...options, onError }), createCredits(options)]
+
     await credits.balance('ada')
     let granting: Promise<unknown> | undefined
     const request = new Request('https://shop.example/', {
@@ -77,9 +80,11 @@ export function testCreditsInCallbacks<Tx>(getBackend: () => Backend<Tx>): void 
       await grantAndFailOnce(id, db)
       if (!isRepaired) throw new Error('The handler failed.')
     })
+
     await receive(new Request('https://shop.example/', { method: 'POST', body: '{}' }), { account: 'shop' })
     await inbox.resume()
     expect(await getAvailable()).toBe(0)
+
     isRepaired = true
     await inbox.rerun({ source: 'sender', account: 'shop', id: 'evt_1' })
     await inbox.resume()

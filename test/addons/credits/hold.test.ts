@@ -32,6 +32,7 @@ async function setUp(timeoutMs?: number) {
 
 test('`await using` closes a hold at its last reported cost, and accepts any other result', async () => {
   const { other, account, hold, listEnds } = await setUp()
+
   {
     await using repeat = await other.hold(account, 8, job)
     expect(repeat).toEqual({ status: 'in-progress', retryAfterMs: expect.closeTo(300_000, -5) })
@@ -67,10 +68,13 @@ test("a hold's ID names that hold, and not a retry's", async () => {
 test.each([-1, 0.5, Number.NaN])('after a cost of %s, close charges max', async (cost) => {
   const { hold, listEnds } = await setUp()
   const error = { name: 'InvalidInputError', field: 'cost', message: expect.stringContaining('took no credits') }
+
   expect(() => hold.report(cost)).toThrow(expect.objectContaining(error))
+
   hold.report(1)
   await expect(hold.settle(cost)).rejects.toMatchObject(error)
   expect(await listEnds()).toEqual([])
+
   await hold.close()
   expect(await listEnds()).toEqual(['close 92'])
 })
@@ -96,8 +100,10 @@ test(
     const timers = vi.spyOn(globalThis, 'setTimeout')
     onTestFinished(() => timers.mockRestore())
     for (let cost = 0; cost <= 6; cost += 1) hold.report(cost)
+
     await expect.poll(listEnds, { timeout: 20_000, interval: 250 }).toEqual(['timeout 94'])
     expect(database.writes).toBe(2)
+
     const pauses = timers.mock.results.filter((_, index) => timers.mock.calls[index]?.[1] === 500)
     expect(pauses.map(({ value }) => (value as NodeJS.Timeout).hasRef())).toEqual([false, false])
   },
@@ -137,6 +143,7 @@ describe('track', () => {
     const { hold, listEnds } = await setUp()
     const { stream, cancel } = createSource([3])
     const reader = hold.track(stream, Number).getReader()
+
     await reader.read()
     void reader.read()
     await sleep(1)

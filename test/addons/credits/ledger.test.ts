@@ -55,6 +55,7 @@ test('grants, consumes, holds, refunds and revokes, and explains each in the his
 
 test('shows timeouts and expiries without a write, as the next call then stores them', { tags: 'full' }, async () => {
   const { credits, pool, schema } = setUp()
+
   await credits.grant('ada', 5, id('pack'))
   await credits.grant('ada', 20, { operationId: 'plan', expiresAt: new Date(Date.now() + 1000) })
   await credits.hold('ada', 8, { operationId: 'image', timeoutMs: 1000 })
@@ -82,6 +83,7 @@ test('takes values as databases return them', async () => {
   const { credits } = setUp()
   const grant = (operationId: string, amount: unknown, expiresAt: unknown) =>
     credits.grant('ada', amount as number, { operationId, expiresAt, description: null } as never)
+
   await grant('pack', '100', null)
   await grant('gift', 1, '9999-12-31T23:59:59Z')
   await grant('plan', 50n, '2099-01-01 01:00:00.123456+01')
@@ -89,6 +91,7 @@ test('takes values as databases return them', async () => {
   expect(await grant('pack', 100, null)).toMatchObject({ isRepeat: true })
   expect(await credits.consume('ada', 0, id('free'))).toMatchObject({ status: 'consumed', amount: 0 })
   expect(await expectHeld(await credits.hold('ada', 8, id('a'))).settle('5' as never)).toMatchObject({ cost: 5 })
+
   const hold = expectHeld(await credits.hold('ada', 8n as never, id('b')))
   expect(() => hold.report(-1)).toThrow('cost')
   expect(await hold.close()).toMatchObject({ cost: 8, balance: 138 })
@@ -98,9 +101,11 @@ test('takes values as databases return them', async () => {
 test('keeps any text as text', async () => {
   const { credits } = setUp()
   const text = `$1 ? "a" \\ {b,c} 'd': %41 😀`
+
   await credits.grant(text, 9, { operationId: text, description: `${text}\0${'😀'.repeat(600)}` })
   const hold = expectHeld(await credits.hold(text, 2, id(text)))
   expect(await credits.settle(hold.id, 1)).toMatchObject({ status: 'settled', balance: 8 })
+
   const [first] = await readHistory(credits, text)
   expect(first?.operationId).toBe(text)
   expect(first?.description).toHaveLength(1000)
@@ -119,6 +124,7 @@ describe('concurrent calls', () => {
 
   test('the history shows a timeout once, although another call stores it meanwhile', async () => {
     const { credits, schema } = setUp()
+
     await credits.grant('ada', 10, id('pack'))
     await credits.hold('ada', 8, { operationId: 'image', timeoutMs: 1 })
     await sleep(5)
@@ -130,6 +136,7 @@ describe('concurrent calls', () => {
 
   test('a call that loses the race and then fails has taken nothing', async () => {
     const { credits, schema } = setUp()
+
     await credits.grant('ada', 10, id('pack'))
     let hasLost = false
     const loser = interceptLedger(schema, (text) => {
@@ -142,6 +149,7 @@ describe('concurrent calls', () => {
 
   test('a rejected call does not affect those that share its write', async () => {
     const { credits } = setUp()
+
     const results = await Promise.allSettled([
       credits.grant('ada', 10, id('pack')),
       credits.consume('ada', 1, id('a')),
@@ -169,6 +177,7 @@ describe('in a transaction', () => {
 
   test("rolls back with it, also as the first call on the pool's only connection", async () => {
     const { credits, pool } = setUp({ max: 1 })
+
     const db = await pool.connect()
     await db.query('BEGIN')
     await credits.grant('ada', 10, { operationId: 'lost', db })
@@ -187,23 +196,29 @@ describe('in a transaction', () => {
       schema,
       ormAdapter: { transaction: () => expect.fail(), wrap: () => expect.fail() },
     })
+
     expect([{}, null].map(getLedgerInternals)).toEqual([undefined, undefined])
+
     const db = await pool.connect()
     onTestFinished(() => db.release())
     await db.query('BEGIN')
     const ledger = getLedgerInternals({ ...credits })!.within(db)
     expect(await ledger.findGrant('ada', 'pack')).toBeUndefined()
+
     await ledger.grant('ada', 10, id('pack'))
     await ledger.revoke('ada', { operationId: 'dispute', grant: 'pack', amount: 4 })
     expect(await ledger.findGrant('ada', 'pack')).toMatchObject({ amount: 10, revoked: 4 })
+
     await ledger.refund('ada', id('dispute'))
     expect(await ledger.findDebit('ada', 'dispute')).toMatchObject({ kind: 'refund' })
+
     await db.query('ROLLBACK')
     expect(await readHistory(credits, 'ada')).toEqual([])
   })
 
   test('passes on a serialization failure, which has taken nothing', async () => {
     const { credits, pool } = setUp()
+
     await credits.grant('ada', 10, id('pack'))
     const db = await pool.connect()
     await db.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1')
@@ -215,12 +230,14 @@ describe('in a transaction', () => {
 
   test('makes calls for its account wait, and not those for others', { tags: 'full' }, async () => {
     const { credits, pool } = setUp()
+
     await Promise.all(['ada', 'bob'].map((account) => credits.grant(account, 10, id('pack'))))
     const db = await pool.connect()
     await db.query('BEGIN')
     await credits.consume('ada', 4, { operationId: 'first', db })
     const [ada, bob] = ['ada', 'bob'].map((account) => credits.consume(account, 6, id('outside')))
     expect(await bob).toMatchObject({ status: 'consumed' })
+
     await credits.consume('ada', 4, { operationId: 'second', db })
     await db.query('COMMIT')
     db.release()
@@ -245,8 +262,10 @@ describe('a lost response to the commit', () => {
       return call()
     }
     const isNew = { isRepeat: false }
+
     expect(await lose(() => credits.grant('ada', 1, id('more')))).toMatchObject(isNew)
     expect(await lose(() => credits.consume('ada', 2, id('job')))).toMatchObject(isNew)
+
     const hold = expectHeld(await lose(() => credits.hold('ada', 8, id('image'))))
     expect(await lose(() => hold.settle(8))).toMatchObject(isNew)
     expect(await lose(() => credits.refund('ada', id('unseen')))).toMatchObject(isNew)
@@ -273,6 +292,7 @@ describe('a lost response to the commit', () => {
       }
       return { query, release: () => client.release() }
     }
+
     expect((await createCredits({ pool: { connect }, schema }).hold('ada', 8, id('image'))).status).toBe(status)
     expect(await direct.balance('ada')).toMatchObject({ available: 91, held: 8 })
   })
@@ -280,6 +300,7 @@ describe('a lost response to the commit', () => {
   test('throws if it cannot find out, and says that a repeat is safe', { tags: 'full' }, async () => {
     const { proxy, credits, direct } = await setUpBehindProxy()
     proxy.cutAfter(WRITE, Infinity)
+
     await expect(credits.consume('ada', 2, id('job'))).rejects.toMatchObject({
       name: 'JournalUnavailableError',
       sentByThisCall: true,
@@ -294,6 +315,7 @@ describe('a lost response to the commit', () => {
     onTestFinished(() => void vi.useRealTimers())
     proxy.swallowAfter(WRITE)
     const consuming = credits.consume('ada', 2, id('job'))
+
     while ((await direct.balance('ada')).available === 100) await sleep(10)
     vi.advanceTimersByTime(10_000)
     expect(await consuming).toMatchObject({ isRepeat: false, balance: 98 })
@@ -305,6 +327,7 @@ describe('errors', () => {
 
   test('bad input names its field, and changes nothing', async () => {
     const { credits } = setUp()
+
     await credits.grant('ada', Number.MAX_SAFE_INTEGER, id('pack'))
     const cases: [field: string, call: Promise<unknown>][] = [
       ...([-1, 1.5, Number.NaN, 2 ** 53, '', ' 1', '1e3', '-1', '1.5', 2n ** 53n, null] as number[]).flatMap(
@@ -350,7 +373,9 @@ describe('errors', () => {
     const connect = () => (isDown ? Promise.reject(new Error('connect ECONNREFUSED')) : pool.connect())
     const credits = createCredits({ pool: { connect }, schema })
     const error = { name: 'JournalUnavailableError', fault: 'unavailable', sentByThisCall: false, message: NOTHING }
+
     await expect(credits.grant('ada', 1, id('a'))).rejects.toMatchObject(error)
+
     isDown = false
     expect(await credits.grant('ada', 1, id('a'))).toMatchObject({ isRepeat: false })
   })
@@ -360,10 +385,12 @@ describe('errors', () => {
     let isDown = false
     const connect = () => (isDown ? Promise.reject(new Error('connect ECONNREFUSED')) : pool.connect())
     const credits = createCredits({ pool: { connect }, schema })
+
     await credits.grant('ada', 100, id('pack'))
     const hold = expectHeld(await credits.hold('ada', 8, id('image')))
     isDown = true
     await expect(hold.settle(5)).rejects.toMatchObject({ name: 'JournalUnavailableError' })
+
     isDown = false
     expect(await hold.close()).toMatchObject({ status: 'settled', cost: 5, balance: 95 })
     expect(await credits.hold('ada', 8, id('image'))).toEqual({ status: 'settled', cost: 5 })
@@ -396,10 +423,12 @@ describe('hosting', () => {
   test('a role that may not create tables is told of creditsSql, and then works', async () => {
     const admin = openPool()
     const role = `credits_${process.pid}`
+
     await admin.query(`CREATE ROLE ${role}`)
     onTestFinished(async () => void (await admin.query(`DROP OWNED BY ${role}; DROP ROLE ${role}`)))
     const { credits, schema } = setUp({ options: `-c role=${role}` })
     await expect(credits.grant('ada', 1, id('a'))).rejects.toThrow('creditsSql()')
+
     await admin.query(`${creditsSql({ schema })}${creditsSql({ schema })} GRANT USAGE ON SCHEMA ${schema} TO ${role};
       GRANT SELECT, INSERT, UPDATE ON ALL TABLES IN SCHEMA ${schema} TO ${role}`)
     expect(await credits.grant('ada', 1, id('a'))).toMatchObject({ balance: 1 })
@@ -435,6 +464,7 @@ describe('hosting', () => {
     ['names stale reads as the cause', /credit_write/, { reason: { message: expect.stringContaining('stale reads') } }],
   ])('%s', async (_, uncached, outcome) => {
     const { pool, schema } = setUp()
+
     await pool.query(creditsSql({ schema }))
     const cache = new Map<string, { rows: unknown[] }>()
     const query = async (text: string, values?: unknown[]) => {

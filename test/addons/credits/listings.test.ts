@@ -19,7 +19,9 @@ test('lists each job once with its cost, in pages of any size, without scanning 
 test('a job that is retried between two pages keeps its place', async () => {
   const { credits } = setUp()
   const job = { operationId: 'job', description: 'A cat' }
+
   await expectHeld(await credits.hold('ada', 0, job)).release()
+
   await credits.grant('ada', 10, { operationId: 'pack' })
   const { next } = await listActivity(credits, 'ada', { limit: 1 })
   await expectHeld(await credits.hold('ada', 8, job)).settle(5)
@@ -60,6 +62,7 @@ test('goodwill and monthly free credits are granted once, and count as outstandi
   const { credits } = setUp()
   const now = new Date()
   const expiresAt = new Date(Date.UTC(now.getUTCFullYear(), now.getUTCMonth() + 1))
+
   for (const user of ['ada', 'ada', 'bob']) {
     await credits.grant(user, 200, { operationId: 'goodwill:7', description: 'Sorry for the outage' })
     await credits.grant(user, 50, { operationId: `free:${now.toISOString().slice(0, 7)}`, expiresAt })

@@ -37,6 +37,7 @@ test('lists the costs of the jobs that 0.5.0 has stored', async () => {
 
 test('both spend one account at once, each operation once, while this version adds its procedures', async () => {
   const { credits, old, hasSent } = await setUp()
+
   await old.grant('ada', 30, { operationId: 'pack' })
   const spend = async (ledger: current.Credits): Promise<number> => {
     let count = 0
@@ -48,6 +49,7 @@ test('both spend one account at once, each operation once, while this version ad
   }
   const [ours, theirs] = await Promise.all([spend(credits), spend(old)])
   expect(ours + theirs).toBe(30)
+
   await credits.grant('ada', 0, { operationId: 'empty' })
   expect(await readHistory(old, 'ada')).toEqual(await readHistory(credits, 'ada'))
   expect(hasSent(WRITE)).toBe(true)
@@ -55,6 +57,7 @@ test('both spend one account at once, each operation once, while this version ad
 
 test("each ends, retries and refunds the other's holds, also one of 0", async () => {
   const { credits, old } = await setUp()
+
   await credits.grant('ada', 30, { operationId: 'pack' })
   for (const [first, second, operationId, max] of [
     [credits, old, 'a', 0],
@@ -76,6 +79,7 @@ test("each ends, retries and refunds the other's holds, also one of 0", async ()
 test("the SQL fixes the search_path of 0.6.0's procedures, which both versions call before and after", async () => {
   const { pool, schema, hasSent } = await setUp()
   type Exports = typeof current & { postgresJournalSql: typeof postgresJournalSql }
+
   const old = await loadRelease<Exports>('0.6.0', 'billonce/credits', 'billonce/postgres')
   for (const sql of [old, { creditsSql, postgresJournalSql }]) {
     await pool.query(sql.creditsSql({ schema }) + sql.postgresJournalSql({ schema }))

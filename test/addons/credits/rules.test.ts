@@ -87,6 +87,7 @@ test('agrees with a second model on any sequence of calls, and the history expla
   })
   fc.assert(property, { numRuns: shareOf(3000) })
   const rare = ['revoke revoked again', 'hold settled', 'settle refunded', 'close closed again', 'grant expired']
+
   if (checksCoverage) expect([...seen]).toEqual(expect.arrayContaining(rare))
 }, 120_000)
 
@@ -165,7 +166,9 @@ describe('examples', () => {
       ['debit:job', undefined],
     ])
     const { account } = applyCall({ account: { ...EMPTY_ACCOUNT, holds }, operations }, ten, 0)
+
     expect(() => applyCall({ account, operations }, hold(1), 0)).toThrow('1000 open holds')
+
     const fewer = { ...account, holds: holds.slice(1) }
     expect(applyCall({ account: fewer, operations }, hold(1), 0).result).toMatchObject({ status: 'held' })
   })

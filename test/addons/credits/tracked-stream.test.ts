@@ -73,6 +73,7 @@ test.each(['close', 'error', 'cancel'] as const)(
   'bills everything before a %s during an outage completes',
   async (end) => {
     const { source, reader, send, database, getBalance } = setUp()
+
     await send(10)
     database.isDown = true
     await send(900)
@@ -94,6 +95,7 @@ test.each([
   database.isDown = true
   source.close()
   void reader.read()
+
   await pass(1000)
   database.isDown = false
   await pass(2000)
@@ -106,12 +108,14 @@ test.each([
   [63_000, { held: 1000 }, 2],
 ])('in an outage of %i ms, ends the stream after ten seconds and retries for a minute', async (ms, balance, errors) => {
   const { source, reader, send, database, onError, getBalance } = setUp()
+
   await send(900)
   database.isDown = true
   source.close()
   const ending = reader.read()
   await pass(10_000)
   expect(await ending).toMatchObject({ done: true })
+
   await pass(ms - 10_000)
   database.isDown = false
   await pass(2000)

@@ -27,6 +27,7 @@ test.each(['ROLLBACK', 'ROLLBACK; BEGIN', 'ROLLBACK TO nested'])(
   'a call that %s overtakes takes nothing, and the next one works',
   async (end) => {
     const { db, consume, listDebits } = await setUp()
+
     await db.query('BEGIN')
     await consume(500)
     await db.query('SAVEPOINT nested')
@@ -63,6 +64,7 @@ test('a db without a transaction commits by itself', async () => {
 
 test.each(['BEGIN', 'SELECT'])('a call after %s sends one query at a time', async (first) => {
   const { db, consume } = await setUp()
+
   await db.query(first)
   let [running, mostRunning] = [0, 0]
   const query = (text: string, values: unknown[]) => {
@@ -79,6 +81,7 @@ test('with the extended protocol, a call commits by itself only if it began with
     if (text.includes('INSERT')) await db.query('ROLLBACK')
     return await db.query({ text, values, queryMode: 'extended' } as pg.QueryConfig)
   }
+
   await consume(1, { query } as pg.Pool)
   await db.query('BEGIN')
   expect(await consume(2, { query } as pg.Pool)).toMatchObject(ENDED)
@@ -94,6 +97,7 @@ test('one db object can stand for the transaction of each request', async () => 
       for (const amount of amounts) await consume(amount, shared)
       await client.query(end)
     })
+
   const other = await connect()
   for (const client of [db, other]) await client.query('BEGIN')
   await Promise.all([serve(db, [1, 2], 'ROLLBACK'), serve(other, [3, 4], 'COMMIT')])

@@ -39,6 +39,7 @@ function listRequiredFields(file: string, name: string): string[] {
 
 test("sends every field that Stripe's types require", async () => {
   const { fake, stripe } = setUp()
+
   const { id } = await stripe.checkout.sessions.create(plan)
   const declined = fake.paySession(id, 'pm_card_chargeDeclined').intent
   const { session, intent } = fake.paySession(id)
@@ -85,12 +86,14 @@ test("sends every field that Stripe's types require", async () => {
 test('creates a customer once for a key, lists her at once, and finds her a minute later', async () => {
   const { fake, stripe } = setUp()
   const ada = { email: 'ada@example.com', metadata: { user: '7' } }
+
   const { id } = await stripe.customers.create(ada, { idempotencyKey: 'customer:7' })
   await stripe.customers.create(ada, { idempotencyKey: 'customer:7' })
   await stripe.customers.create(ada, { stripeAccount: 'acct_seller' })
   await stripe.customers.create({ email: 'bob@example.com' })
   const search = async () => (await stripe.customers.search({ query: 'metadata["user"]:"7"' })).data
   expect([(await stripe.customers.list({ email: ada.email })).data, await search()]).toMatchObject([[{ id }], []])
+
   fake.clock.advance(60_000)
   expect(await search()).toMatchObject([{ id }])
 })
@@ -113,9 +116,11 @@ describe('a new account', () => {
         ],
       } satisfies Stripe.Checkout.SessionCreateParams
     }
+
     await expect(create(plan)).rejects.toThrow(/line_items\[0\]: the product tax code is missing. Managed Payments/)
     await expect(create(sell('txcd_99999999'))).rejects.toMatchObject({ statusCode: 400, param: 'line_items[1]' })
     await expect(create({ ...sell('txcd_10000000'), payment_method_configuration: 'pmc_1' })).rejects.toThrow(/Managed/)
+
     await create({ ...plan, managed_payments: { enabled: false } })
     await create(sell('txcd_10000000'))
     fake.addTraffic({ open: 1 })
@@ -132,6 +137,7 @@ describe('a new account', () => {
     'with checksElements %s and Elements %o leaves an intent that saves the card %s',
     async (checksElements, elements, status) => {
       const { fake, stripe } = setUp({ checksElements })
+
       const { id } = await stripe.paymentIntents.create({
         ...price,
         customer: 'cus_1',
@@ -151,6 +157,7 @@ describe('a new account', () => {
       await expect(sessions.create(plan, key)).rejects.toThrow('Managed Payments')
       return await sessions.create({ ...plan, managed_payments: { enabled: false } }, key)
     }
+
     await expect(retry(false)).resolves.toMatchObject({ status: 'open' })
     await expect(retry(true)).rejects.toMatchObject({ rawType: 'idempotency_error' })
   })
@@ -230,19 +237,23 @@ test('allows 10,000 reads in 30 days, or 500 for each charge', { tags: 'full' },
     fake.clock.advance(1000)
     return await fake.handle(request)
   }
+
   for (let count = 1; count < 10_000; count += 1) await read()
   expect([await read(), await read()]).toMatchObject([{ status: 200 }, { status: 429 }])
+
   fake.addTraffic({ paid: 21 })
   expect(await read()).toMatchObject({ status: 200 })
 })
 
 test('can reject a GET while a POST holds the object', async () => {
   const { fake, stripe } = setUp({ locksReads: true })
+
   const { id } = await stripe.paymentIntents.create(price)
   fake.faults.add(delay(1000, { kind: 'cancel' }))
   const canceling = stripe.paymentIntents.cancel(id)
   await expect.poll(() => fake.ledger.requests.at(-1)?.kind).toBe('cancel')
   await expect(stripe.paymentIntents.retrieve(id)).rejects.toMatchObject({ statusCode: 429, code: 'lock_timeout' })
+
   fake.clock.advance(1000)
   expect(await canceling).toMatchObject({ status: 'canceled' })
 })
@@ -258,6 +269,7 @@ test("adds other customers' sessions without a request, and expires them after a
 
 test("sends a thin event that Stripe's SDK can verify and follow", async () => {
   const { fake, stripe } = setUp({ clock: systemClock() })
+
   const { id } = await stripe.checkout.sessions.create(plan)
   await stripe.checkout.sessions.expire(id)
   const request = await fake.webhook(fake.events[0] ?? expect.fail('No event.'), { thin: true })
@@ -284,6 +296,7 @@ test("reads a session's line items, and the customer and prices that Checkout ha
   const { fake, stripe } = setUp({ coupons: { OFF: { amountOff: 101 } } })
   const fee = { price_data: { currency: 'eur', product: 'prod_setup', unit_amount: 500 }, quantity: 2 }
   const params = { ...plan, line_items: [...plan.line_items, fee], discounts: [{ coupon: 'OFF' }] }
+
   const { id, customer } = fake.paySession((await stripe.checkout.sessions.create(params)).id).session
   const { data } = await stripe.checkout.sessions.listLineItems(id)
   expect(data).toMatchObject([
@@ -291,6 +304,7 @@ test("reads a session's line items, and the customer and prices that Checkout ha
     { amount_subtotal: 1000, amount_total: 950, price: { type: 'one_time' }, quantity: 2 },
   ])
   expect((await stripe.checkout.sessions.retrieve(id, { expand: ['line_items'] })).line_items?.data).toEqual(data)
+
   const feeId = fake.ledger.invoices[0]?.lines.data[0]?.pricing.price_details.price ?? ''
   expect(await stripe.prices.retrieve(feeId)).toMatchObject({ active: true, recurring: null, unit_amount: 500 })
   expect(await stripe.customers.retrieve(customer ?? '')).toMatchObject({ id: customer, metadata: {} })
@@ -300,10 +314,12 @@ test("reads a session's line items, and the customer and prices that Checkout ha
 
 test('an inquiry allows refunds until it becomes a dispute', async () => {
   const { fake, stripe } = setUp()
+
   const intentId = fake.paySession((await stripe.checkout.sessions.create(plan)).id).intent?.id ?? ''
   fake.closeInquiry(fake.openInquiry(intentId).id)
   const { id } = fake.openInquiry(intentId)
   expect(fake.refund(intentId, 100).status).toBe('succeeded')
+
   fake.dispute(intentId)
   expect((await stripe.disputes.list()).data).toMatchObject([
     { id, status: 'needs_response' },
@@ -336,11 +352,14 @@ describe('the event list', () => {
   test('rejects a cursor after 30 days, and has wildcards only in `type`', async () => {
     const { fake, stripe } = setUp({ enforcesLimits: true })
     fake.addTraffic({ paid: 1 })
+
     expect((await stripe.events.list({ types: ['checkout.*'] })).data).toEqual([])
+
     const query = { type: 'checkout.*', ending_before: fake.events.at(-1)?.id ?? '' }
     fake.addTraffic({ paid: 1 })
     expect((await stripe.events.list(query)).data).toHaveLength(1)
     await expect(stripe.events.list({ ...query, types })).rejects.toMatchObject({ statusCode: 400 })
+
     fake.clock.advance(30 * 86_400_000)
     await expect(stripe.events.list(query)).rejects.toMatchObject({ statusCode: 400, param: 'ending_before' })
   })

@@ -99,6 +99,7 @@ describe('unused time', () => {
 
   test.each(['earlier', 'always', 'never'] as const)('names the line that it credits: %s', async (mode) => {
     const { change, getInvoice } = await setUp({ namesCreditedItems: mode, prorationParent: 'invoice_item_details' })
+
     const first = await getInvoice()
     await change({ quantity: 2 })
     await change({ quantity: 3 }, AT_ONCE)
@@ -135,6 +136,7 @@ test('a trial has no prorations, and bills a full period when it ends early', as
     {},
     { subscription_data: { trial_period_days: 14 } },
   )
+
   await change({ price: 'pro' }, AT_ONCE)
   expect(await describeLines()).toEqual(['0 for 1 basic, days 0-14'])
   expect(await update({ trial_end: 'now' })).toMatchObject({ status: 'active', trial_end: START_S + 10 * DAY_S })

@@ -28,12 +28,14 @@ test.each([
     { up_to: 5, flat_amount: 2000 },
     { up_to: 'inf' as const, unit_amount: 300 },
   ]
+
   const price = await stripe.prices.create({ ...MONTHLY, billing_scheme: 'tiered', tiers_mode, tiers })
   expect([price.unit_amount, price.tiers]).toEqual([null, undefined])
   expect((await stripe.prices.retrieve(price.id, { expand: ['tiers'] })).tiers).toMatchObject([
     tiers[0],
     { up_to: null },
   ])
+
   const { invoice, amount_total } = await subscribe({ price: price.id, quantity })
   const billed = fake.invoice(invoice ?? '').lines.data.map((line) => `${line.amount} for ${line.quantity}`)
   expect([billed, amount_total]).toEqual([lines, total])
@@ -58,6 +60,7 @@ test('a period lasts interval_count intervals', async () => {
 
 test('lists prices and products, newest first and without inline prices', async () => {
   const { fake, stripe, subscribe } = setUp()
+
   const yearly = await stripe.prices.create({ ...MONTHLY, unit_amount: 9000, recurring: { interval: 'year' } })
   await subscribe({ price_data: { ...MONTHLY, unit_amount: 900 }, quantity: 1 })
   fake.archivePrice('price_pro')
@@ -65,8 +68,10 @@ test('lists prices and products, newest first and without inline prices', async 
   expect(await list({ active: true })).toEqual([yearly.id, 'price_pack'])
   expect(await list({ product: 'prod_pro' })).toEqual([yearly.id, 'price_pro'])
   expect(await list({ recurring: { interval: 'month' } })).toEqual(['price_pro'])
+
   const packs = await stripe.prices.list({ type: 'one_time', expand: ['data.product'] })
   expect(packs.data).toMatchObject([{ product: await stripe.products.retrieve('prod_pack') }])
+
   const products = await stripe.products.list({ active: true, expand: ['data.default_price'] })
   expect(products.data).toMatchObject([{ id: 'prod_pack' }, { name: 'Pro', default_price: { unit_amount: 3100 } }])
   expect((await stripe.products.list({ ids: ['prod_pro'] })).data).toHaveLength(1)

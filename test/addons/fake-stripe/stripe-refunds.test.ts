@@ -23,13 +23,18 @@ test('lists refunds by PaymentIntent per account, and puts the idempotency key i
 
 test('refunds only the remaining undisputed amount, and does not count failed refunds', async () => {
   const { fake, stripe, payment_intent } = await paid()
+
   await expect(stripe.refunds.create({ payment_intent, amount: 5001 })).rejects.toMatchObject({ param: 'amount' })
+
   const { id } = fake.refund(payment_intent)
   await expect(stripe.refunds.create({ payment_intent })).rejects.toMatchObject({ code: 'charge_already_refunded' })
+
   fake.settleRefund(id, 'failed', 'declined')
   expect(await stripe.refunds.retrieve(id)).toMatchObject({ status: 'failed', failure_reason: 'declined' })
+
   const dispute = fake.dispute(payment_intent)
   await expect(stripe.refunds.create({ payment_intent })).rejects.toMatchObject({ code: 'charge_disputed' })
+
   fake.closeDispute(dispute.id, 'won')
   expect(await stripe.refunds.create({ payment_intent })).toMatchObject({ amount: 5000 })
 })

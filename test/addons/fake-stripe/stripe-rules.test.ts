@@ -129,13 +129,17 @@ describe('a bank debit', () => {
 
   test('requires a mandate: in the request, from Stripe.js, or saved', async () => {
     const { fake, create, intents, pay, ledger } = setUp()
+
     expect(await answerTo(pay(account))).toEqual([400, undefined, undefined])
     expect(await answerTo(pay(account, { mandate_data }))).toBe('processing')
+
     const { id } = await create({})
     const token = { confirmation_token: fake.token(account), ...back }
     expect(await answerTo(intents.confirm(id, token))).toBe('processing')
+
     const saved = fake.saveCard(account, 'cus_1')
     expect(await answerTo(pay(saved, { customer: 'cus_1', off_session: true }))).toBe('processing')
+
     const again = { customer: 'cus_1', setup_future_usage: 'off_session' }
     expect(await answerTo(pay(saved, again))).toEqual([400, undefined, undefined])
     expect(ledger.charges).toEqual([])
@@ -176,11 +180,14 @@ describe('a card', () => {
   test('honours manual capture in payment_method_options, whichever request sets it', async () => {
     const { create, intents, pay, ledger } = setUp()
     const held = { payment_method_options: { card: { capture_method: 'manual' as const } } }
+
     expect(await answerTo(pay('pm_card_visa', held))).toBe('requires_capture')
+
     const confirm = async (id: string, more = {}) =>
       answerTo(intents.confirm(id, { payment_method: 'pm_card_visa', ...back, ...more }))
     expect(await confirm((await create({})).id, held)).toBe('requires_capture')
     expect(await confirm((await create({})).id, { capture_method: 'manual' })).toBe('requires_capture')
+
     const { id } = await create({})
     await intents.update(id, { capture_method: 'manual' })
     expect(await confirm(id)).toBe('requires_capture')
@@ -238,7 +245,9 @@ describe('payments that require customer action', () => {
     const data = { type, billing_details: who, boleto: { tax_id: '000.000.000-00' } }
     const paid = { currency, customer: 'cus_1', confirm: true, payment_method_data: data, ...back }
     const { id, status, next_action } = await create(paid)
+
     expect([status, next_action?.type]).toEqual(['requires_action', action])
+
     const address = Object(Object(next_action)[action])[field]
     expect(ledger.charges).toEqual([])
     expect(fake.answerCheck(address, 'yes')).toMatchObject({ id, status: 'succeeded' })
@@ -253,6 +262,7 @@ describe('payments that require customer action', () => {
       return fake.answerCheck(id, 'no')
     }
     const expired = { code: 'payment_intent_payment_attempt_expired', type: 'invalid_request_error' }
+
     expect(await confirm('multibanco')).toMatchObject({
       status: 'requires_payment_method',
       last_payment_error: expired,
@@ -292,6 +302,7 @@ describe('payments that require customer action', () => {
 test("a Checkout PaymentIntent rejects API confirm and cancel, but the fake's cancel() works", async () => {
   const { fake, intents } = setUp()
   const { id } = fake.checkout(order)
+
   expect(await answerTo(intents.cancel(id))).toEqual([400, undefined, undefined])
   expect(await answerTo(intents.confirm(id, { payment_method: 'pm_card_visa', ...back }))).toEqual([
     400,
@@ -308,6 +319,7 @@ describe('list and search', () => {
   test('lists intents without delay, newest first, with time and customer filters and pagination', async () => {
     const { fake, create, intents } = setUp()
     const ids = []
+
     for (const customer of ['cus_1', 'cus_2', 'cus_1']) {
       ids.unshift((await create({ customer })).id)
       fake.clock.advance(1000)
@@ -315,9 +327,11 @@ describe('list and search', () => {
     const [newest, middle, oldest] = ids
     expect(idsOf(await intents.list())).toEqual(ids)
     expect(idsOf(await intents.list({ customer: 'cus_1' }))).toEqual([newest, oldest])
+
     const { created } = fake.intent(String(middle))
     expect(idsOf(await intents.list({ created: { gte: created } }))).toEqual([newest, middle])
     expect(idsOf(await intents.list({ created: { lt: created } }))).toEqual([oldest])
+
     const paged = []
     for await (const { id } of intents.list({ limit: 1 })) paged.push(id)
     expect(paged).toEqual(ids)
@@ -327,11 +341,14 @@ describe('list and search', () => {
   test('search does not find changes from the last minute', async () => {
     const { fake, create, intents } = setUp()
     const { id } = await create({ metadata: { order: '42' } })
+
     await create({ metadata: { order: '43' } })
     const search = async () => idsOf(await intents.search({ query: "metadata['order']:'42' AND currency:'eur'" }))
     expect(await search()).toEqual([])
+
     fake.clock.advance(60_000)
     expect(await search()).toEqual([id])
+
     await intents.update(id, { metadata: { order: '44' } })
     expect(await search()).toEqual([])
   })

@@ -83,6 +83,7 @@ test("accepts every Checkout Session parameter in Stripe's types, and returns th
     ui_mode: '',
     wallet_options: '',
   }
+
   expect(await setUp().create(unset as object)).toMatchObject({ status: 'open', amount_total: 5000 })
   expectTypeOf<CheckoutSession>().toExtend<Pick<Stripe.Checkout.Session, keyof CheckoutSession>>()
 })
@@ -110,7 +111,9 @@ test("creates a session's PaymentIntent on the first payment attempt, and charge
   const { fake, sessions, create, listEvents } = setUp()
   const metadata = { owner: 'ada' }
   const { id, url, payment_intent } = await create({ metadata, payment_intent_data: { metadata: { order: '1' } } })
+
   expect(payment_intent).toBeNull()
+
   const cards = ['pm_card_chargeDeclined', 'pm_card_visa', 'pm_card_visa']
   expect(cards.map((card) => fake.paySession(url ?? '', card).status)).toEqual(['declined', 'paid', 'closed'])
   expect(await sessions.retrieve(id, { expand: ['payment_intent'] })).toMatchObject({
@@ -138,6 +141,7 @@ test('lists sessions by customer, time, status and PaymentIntent, with paginatio
   const { fake, sessions, create } = setUp()
   const old = await create({ customer: 'cus_1' })
   fake.clock.advance(HOUR_MS)
+
   const [paid, guest] = [await create({ customer: 'cus_1' }), await create()]
   const connected = await create({}, { stripeAccount: 'acct_1' })
   const { intent } = fake.paySession(paid.id)
@@ -148,9 +152,11 @@ test('lists sessions by customer, time, status and PaymentIntent, with paginatio
   expect(await list({ status: 'open' })).toEqual([guest.id, old.id])
   expect(await list({ payment_intent: intent?.id ?? '' })).toEqual([paid.id])
   expect(await list({}, { stripeAccount: 'acct_1' })).toEqual([connected.id])
+
   const { data } = await sessions.list({ status: 'complete', expand: ['data.payment_intent'] })
   expect(data).toMatchObject([{ payment_intent: { status: 'succeeded' } }])
   await expect(sessions.retrieve(connected.id)).rejects.toMatchObject({ statusCode: 404 })
+
   fake.paySession(connected.id)
   expect(fake.events.at(-1)).toMatchObject({ type: 'checkout.session.completed', account: 'acct_1' })
   expect(fake.ledger.charges.at(-1)?.account).toBe('acct_1')
@@ -175,7 +181,9 @@ test('expires a session after 24 hours, and cancels its intent', async () => {
   const { fake, sessions, create, listEvents } = setUp()
   const { id } = await create()
   fake.clock.advance(24 * HOUR_MS - 1000)
+
   expect(fake.paySession(id, THREE_D_SECURE).status).toBe('requires-action')
+
   fake.clock.advance(1000)
   expect(await sessions.retrieve(id)).toMatchObject({ status: 'expired', url: null })
   expect(fake.paySession(id)).toMatchObject({ status: 'closed', intent: { status: 'canceled' } })
@@ -195,8 +203,10 @@ test.each([
     const { fake, sessions, create } = setUp({ expireDuringPayment })
     const { id } = await create()
     const intent = fake.paySession(id, isSlow ? 'pm_card_visa' : THREE_D_SECURE, { isSlow }).intent?.id ?? ''
+
     const [expired] = await Promise.allSettled([sessions.expire(id)])
     expect(expired.status).toBe(status === 'expired' ? 'fulfilled' : 'rejected')
+
     if (isSlow) fake.settle(intent)
     else fake.answerCheck(intent, 'yes')
     expect([fake.session(id).status, fake.ledger.charges.length]).toEqual([status, charges])
@@ -227,8 +237,10 @@ describe.each([
     'updates the session when the payment has %s days later (statusAfterAsyncFailure: %s)',
     async (result, statusAfterAsyncFailure, intentStatus) => {
       const { fake, create, listEvents } = setUp({ statusAfterAsyncFailure })
+
       const { status, session, intent } = fake.paySession((await create({ currency })).id, method)
       expect([status, session.status, session.payment_status]).toEqual(['processing', 'complete', 'unpaid'])
+
       fake.clock.advance(72 * HOUR_MS)
       if (name === 'debit') fake.settle(intent?.id ?? '', result)
       else fake.answerCheck(intent?.id ?? '', result === 'succeeded' ? 'yes' : 'no')
@@ -281,7 +293,9 @@ describe('the hosted page', () => {
       await fake.fetch(url ?? '', { method: 'POST', body: new URLSearchParams({ method }), redirect: 'manual' })
     const follow = async ({ headers }: Response, query = '') =>
       await fake.fetch(`${headers.get('location')}${query}`, { redirect: 'manual' })
+
     expect(await (await submit('pm_card_chargeDeclined')).text()).toContain('role="alert"')
+
     const last = await follow(await follow(await submit(THREE_D_SECURE), '?says=yes'))
     expect(last.headers.get('location')).toBe(`https://shop.example/thanks?session=${id}`)
     expect(await (await submit('pm_card_visa')).text()).not.toContain('<form')
@@ -293,6 +307,7 @@ describe('the hosted page', () => {
     const price_data = { currency: 'eur', unit_amount: 900, product_data: { name: '<b>Pack</b>' } }
     const { url } = await create({ line_items: [{ price_data, quantity: 1 }], allow_promotion_codes: true })
     const body = new URLSearchParams({ method: 'pm_card_visa', code: '<b>code</b>' })
+
     const page = await (await fake.fetch(url ?? '', { method: 'POST', body })).text()
     expect(page).toMatch(/&#60;b&#62;Pack.*&#60;b&#62;code/s)
     expect(page).not.toContain('<b>')

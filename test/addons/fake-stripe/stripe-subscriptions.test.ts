@@ -44,8 +44,10 @@ test('starts a subscription only after the payment, and never names its intent',
   const { fake, create, listEvents } = setUp()
   const { id } = await create()
   const { session, intent } = fake.paySession(id, THREE_D_SECURE)
+
   expect(session).toMatchObject({ status: 'open', invoice: null, payment_intent: null, subscription: null })
   expect([intent?.customer, intent?.metadata, fake.ledger.subscriptions]).toEqual(['cus_1', {}, []])
+
   fake.answerCheck(intent?.id ?? '', 'yes')
   const [subscription] = fake.ledger.subscriptions
   expect(subscription).toMatchObject({ status: 'active', customer: 'cus_1', metadata })
@@ -75,6 +77,7 @@ test('starts a subscription only after the payment, and never names its intent',
 
 test('leads from an invoice to its intent and back', async () => {
   const { stripe, subscribe } = setUp()
+
   await subscribe()
   const { session, id, intentId, invoiceId } = await subscribe()
   const link = { invoice: invoiceId, status: 'paid', payment: { payment_intent: intentId } }
@@ -83,15 +86,18 @@ test('leads from an invoice to its intent and back', async () => {
   expect((await stripe.invoicePayments.list({ payment })).data).toMatchObject([link])
   expect((await stripe.invoices.list({ subscription: id })).data).toMatchObject([{ id: invoiceId }])
   expect((await stripe.checkout.sessions.list({ subscription: id })).data).toMatchObject([{ id: session.id }])
+
   const expanded = await stripe.checkout.sessions.retrieve(session.id, { expand: ['invoice.payments', 'subscription'] })
   expect(expanded).toMatchObject({ subscription: { id }, invoice: { payments: { data: [link] } } })
 })
 
 test('finds a subscription by its metadata after a minute, also once it is canceled', async () => {
   const { fake, stripe, subscribe } = setUp()
+
   const { id } = await subscribe()
   const search = async () => (await stripe.subscriptions.search({ query: 'metadata["order"]:"plan:ada:1"' })).data
   expect(await search()).toEqual([])
+
   await stripe.subscriptions.cancel(id)
   fake.clock.advance(60_000)
   expect(await search()).toMatchObject([{ id, status: 'canceled' }])
@@ -111,7 +117,9 @@ describe('a first period', () => {
   test('is paid with an invoice of 0 in a trial, which the first renewal ends', async () => {
     const { fake, subscribe } = setUp()
     const params = { subscription_data: { trial_period_days: 7 } }
+
     expect(await subscribe('pm_card_chargeDeclined', params)).toMatchObject({ status: 'declined', id: '' })
+
     const { session, id, invoiceId } = await subscribe(THREE_D_SECURE, params)
     expect(session).toMatchObject({ payment_status: 'paid', amount_total: 0 })
     expect(fake.invoice(invoiceId)).toMatchObject({ status: 'paid', amount_paid: 0 })
@@ -179,6 +187,7 @@ describe("a customer's subscriptions", () => {
       const pages = stripe.subscriptions.list({ customer: 'cus_1', limit: 1, ...params })
       return (await pages.autoPagingToArray({ limit: 10 })).map(({ status }) => status)
     }
+
     expect(await list({ status: 'all' })).toEqual(['trialing', 'unpaid', 'incomplete_expired', 'canceled'])
     expect(await list()).toEqual(['trialing', 'unpaid', 'incomplete_expired'])
     expect(await list({ status: 'ended' })).toEqual(['incomplete_expired', 'canceled'])
@@ -188,6 +197,7 @@ describe("a customer's subscriptions", () => {
   test('can include one that Checkout did not start, which can be renewed and canceled', async () => {
     const { fake, stripe } = setUp()
     const { id } = fake.addSubscription({ customer: 'cus_1', price: 'price_pro' })
+
     expect([fake.events, fake.ledger.sessions, fake.ledger.invoices, fake.ledger.charges]).toEqual([[], [], [], []])
     expect((await stripe.subscriptions.retrieve(id)).items.data).toMatchObject([
       { price: { id: 'price_pro', unit_amount: 3100, recurring: { interval: 'month' } }, quantity: 1 },
@@ -209,6 +219,7 @@ describe('the lines of an invoice', () => {
 
   test('have consecutive calendar months, which keep to the day of the sign-up', async () => {
     const { fake, stripe, subscribe } = setUpOn('2031-01-31T09:00Z')
+
     const { id } = await subscribe()
     fake.renew(id)
     const invoice = await stripe.invoices.retrieve(fake.renew(id).id)
@@ -236,6 +247,7 @@ describe('the lines of an invoice', () => {
   test('have a one-time price first, and the trial as the first period', async () => {
     const { fake, subscribe } = setUpOn('2031-01-01T00:00Z')
     const fee = { price_data: { currency: 'eur', product: 'prod_setup', unit_amount: 500 }, quantity: 1 }
+
     const { id, invoiceId } = await subscribe(undefined, {
       line_items: [{ price: 'price_pro', quantity: 1 }, fee],
       subscription_data: { trial_period_days: 7 },
@@ -251,6 +263,7 @@ describe('the lines of an invoice', () => {
 
 test('lists the events of subscriptions by type and time, newest first and in pages', async () => {
   const { fake, stripe, subscribe } = setUp()
+
   const { id } = await subscribe()
   fake.clock.advance(86_400_000)
   const created = { gte: Math.floor(fake.clock.nowMs() / 1000) }
@@ -264,11 +277,13 @@ test('lists the events of subscriptions by type and time, newest first and in pa
 
 test("the customer portal cancels only its own customer's subscription, and links back", async () => {
   const { fake, stripe, subscribe, listEvents } = setUp()
+
   const { id } = await subscribe()
   const other = fake.addSubscription({ customer: 'cus_2', price: 'price_pro' })
   const { url } = await stripe.billingPortal.sessions.create({ customer: 'cus_1', return_url: 'https://shop.example/' })
   const readPage = async () => await (await fake.fetch(url)).text()
   expect(await readPage()).toMatch(/€31.00 every month.*Cancel plan.*href="https:\/\/shop.example\/"/s)
+
   for (const cancel of [other.id, id, id]) {
     const response = await fake.fetch(url, {
       method: 'POST',
@@ -331,7 +346,9 @@ describe('embedded Checkout', () => {
     const { fake, create } = setUp()
     const { id, client_secret } = await create({ ...embedded, subscription_data: { trial_period_days: 7 } })
     const url = `https://checkout.stripe.test/c/pay/${client_secret}`
+
     expect(await (await fake.fetch(url)).text()).toMatch(/After the free trial, €31.00 every month.*Subscribe/s)
+
     const body = new URLSearchParams({ method: 'pm_card_visa' })
     const response = await fake.fetch(url, { method: 'POST', body, redirect: 'manual' })
     expect(response.headers.get('location')).toBe(`https://shop.example/back/${id}`)

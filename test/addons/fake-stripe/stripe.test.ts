@@ -143,10 +143,12 @@ describe('a payment intent', () => {
   test('can stay in processing, and then succeed or fail', async () => {
     const { fake, pay, ledger } = setUp()
     const account = fake.saveCard('pm_sepaDebit_successDelayed_de', 'cus_1')
+
     const first = await pay(account, { customer: 'cus_1' })
     expect(first.status).toBe('processing')
     expect(fake.settle(first.id, 'failed').status).toBe('requires_payment_method')
     expect(ledger.charges).toEqual([])
+
     const second = await pay(account, { customer: 'cus_1' })
     expect(fake.settle(second.id).status).toBe('succeeded')
     expect(ledger.charges).toHaveLength(1)
@@ -190,11 +192,14 @@ describe('a payment intent', () => {
 
   test('can be updated until the payment is in progress, which cancels pending 3-D Secure', async () => {
     const { fake, pay, stripe, ledger } = setUp()
+
     const { id } = await pay('pm_card_authenticationRequired', { metadata: { order: '42', note: 'x' } })
     const changed = await stripe.paymentIntents.update(id, { amount: 1300, metadata: { note: '' } })
     expect(changed).toMatchObject({ status: 'requires_confirmation', amount: 1300, metadata: { order: '42' } })
+
     fake.answerCheck(id, 'yes')
     expect(ledger.charges).toEqual([])
+
     await stripe.paymentIntents.update(id, { payment_method: 'pm_card_visa' })
     await stripe.paymentIntents.confirm(id, back)
     expect(ledger.charges).toMatchObject([{ amount: 1300 }])
@@ -204,12 +209,14 @@ describe('a payment intent', () => {
   test('saves the card with setup_future_usage', async () => {
     const { pay, ledger } = setUp()
     const idOf = ({ payment_method }: Stripe.PaymentIntent) => payment_method as string
+
     const first = await pay('pm_card_visa', { customer: 'cus_1' })
     expect(await catchError(pay(idOf(first), { customer: 'cus_1' }))).toMatchObject({
       statusCode: 400,
       code: undefined,
       param: undefined,
     })
+
     const kept = await pay('pm_card_visa', { customer: 'cus_1', setup_future_usage: 'off_session' })
     await pay(idOf(kept), { customer: 'cus_1', off_session: true })
     expect(ledger.charges).toHaveLength(3)
@@ -218,6 +225,7 @@ describe('a payment intent', () => {
 
   test('is visible only to its own account', async () => {
     const { stripe, pay, ledger } = setUp()
+
     const { id } = await pay('pm_card_visa', {}, { stripeAccount: 'acct_1' })
     expect(await catchError(stripe.paymentIntents.retrieve(id))).toMatchObject({
       code: 'resource_missing',
@@ -252,11 +260,13 @@ describe('an idempotency key', () => {
 
   test('replays the saved response for 24 hours with the replay header, then expires', async () => {
     const { fake, pay, ledger } = setUp()
+
     const first = await pay('pm_card_visa', {}, key)
     expect(readHeaders(first)).toMatchObject({
       'original-request': 'req_000001',
       'stripe-should-retry': 'false',
     })
+
     fake.clock.advance(23 * HOUR_MS)
     const again = await pay('pm_card_visa', {}, key)
     expect(again.id).toBe(first.id)
@@ -266,6 +276,7 @@ describe('an idempotency key', () => {
       'request-id': 'req_000002',
     })
     expect(ledger.charges).toHaveLength(1)
+
     fake.clock.advance(HOUR_MS)
     await pay('pm_card_visa', {}, key)
     expect(ledger.charges).toHaveLength(2)
@@ -273,12 +284,14 @@ describe('an idempotency key', () => {
 
   test('is rejected with different parameters or a different path, and is scoped by account', async () => {
     const { pay, stripe, ledger } = setUp()
+
     const { id } = await pay('pm_card_visa', {}, key)
     const other = await catchError(pay('pm_card_visa', { amount: 1300 }, key))
     expect(other).toBeInstanceOf(Stripe.errors.StripeIdempotencyError)
     expect(await catchError(stripe.paymentIntents.cancel(id, {}, key))).toBeInstanceOf(
       Stripe.errors.StripeIdempotencyError,
     )
+
     await pay('pm_card_visa', { amount: 1300 }, { ...key, stripeAccount: 'acct_1' })
     expect(ledger.charges).toHaveLength(2)
   })
@@ -286,7 +299,9 @@ describe('an idempotency key', () => {
   test('replays a decline or a 500, even if the card was charged', async () => {
     const { pay, ledger } = setUp({ faults: [savedFailure(500, { key: 'k2', afterEffect: true })] })
     const ofDecline = async () => catchError(pay('pm_card_chargeDeclined', {}, key))
+
     expect((await ofDecline()).payment_intent?.id).toBe((await ofDecline()).payment_intent?.id)
+
     for (let tries = 1; tries <= 2; tries++) {
       const failed = await catchError(pay('pm_card_visa', {}, { idempotencyKey: 'k2' }))
       expect(failed).toBeInstanceOf(Stripe.errors.StripeAPIError)
@@ -297,15 +312,18 @@ describe('an idempotency key', () => {
 
   test('is locked while its request is in progress, and so is the intent', async () => {
     const { fake, stripe, ledger } = setUp({ faults: [delay(1000, { kind: 'confirm', times: 1 })] })
+
     const { id } = await stripe.paymentIntents.create(order)
     const confirm = (idempotencyKey: string) =>
       stripe.paymentIntents.confirm(id, { payment_method: 'pm_card_visa', ...back }, { idempotencyKey })
     const first = confirm('k1')
     await expect.poll(() => ledger.requests.length).toBe(2)
     expect(await catchError(confirm('k1'))).toMatchObject({ statusCode: 409, code: 'idempotency_key_in_use' })
+
     const locked = await catchError(confirm('k2'))
     expect(locked).toBeInstanceOf(Stripe.errors.StripeRateLimitError)
     expect(locked).toMatchObject({ statusCode: 429, code: 'lock_timeout' })
+
     fake.clock.advance(1000)
     expect((await first).status).toBe('succeeded')
     // A lock error is not saved, so the same key now gets the real response.
@@ -319,11 +337,14 @@ describe('a meter event', () => {
 
   test('is deduplicated by identifier for 24 hours', async () => {
     const { fake, stripe, ledger } = setUp()
+
     expect(await stripe.billing.meterEvents.create(event)).toMatchObject({ identifier: 'u1', payload: event.payload })
+
     const again = await catchError(stripe.billing.meterEvents.create(event))
     expect(again).toMatchObject({ statusCode: 400, message: 'An event already exists with identifier u1.' })
     expect(again.code).toBeUndefined()
     expect(ledger.usage).toMatchObject([{ eventName: 'tokens', customer: 'cus_1', value: 25 }])
+
     fake.clock.advance(24 * HOUR_MS)
     await stripe.billing.meterEvents.create(event)
     expect(ledger.usage).toHaveLength(2)
@@ -341,6 +362,7 @@ describe('a meter event', () => {
   test('is rejected if it is older than 35 days or more than 5 minutes ahead', async () => {
     const { fake, stripe, ledger } = setUp()
     const nowS = fake.clock.nowMs() / 1000
+
     for (const timestamp of [nowS - 35 * 86_400 - 1, nowS + 301]) {
       const refused = await catchError(stripe.billing.meterEvents.create({ ...event, timestamp }))
       expect(refused).toMatchObject({ statusCode: 400, param: 'timestamp' })
@@ -353,6 +375,7 @@ describe('a meter event', () => {
 describe('a webhook', () => {
   test('carries the event, with a signature that the official client verifies', async () => {
     const { fake, stripe, pay } = setUp({ clock: manualClock(Date.now()) })
+
     await catchError(pay('pm_card_chargeDeclined', { metadata: { order: '42' } }, { idempotencyKey: 'k1' }))
     const { id } = await pay('pm_card_authenticationRequired')
     fake.answerCheck(id, 'yes')
@@ -363,6 +386,7 @@ describe('a webhook', () => {
       'requires_action',
       'succeeded',
     ])
+
     const read = async (request: Request, secret = 'whsec_test') =>
       stripe.webhooks.constructEventAsync(await request.text(), request.headers.get('stripe-signature') ?? '', secret)
     const [, failed, , , paid] = fake.events
@@ -372,6 +396,7 @@ describe('a webhook', () => {
       data: { object: { metadata: { order: '42' }, status: 'requires_payment_method' } },
     })
     expect((await read(await fake.webhook(paid))).request).toBeNull()
+
     const bad = Stripe.errors.StripeSignatureVerificationError
     await expect(read(await fake.webhook(paid, { secret: 'whsec_forged' }))).rejects.toThrow(bad)
     await expect(read(await fake.webhook(paid, { signedAtMs: Date.now() - 600_000 }))).rejects.toThrow(bad)
@@ -396,9 +421,11 @@ describe('with faults', () => {
     const { fake, server, stripe } = await overHttp([])
     await using _closed = server
     const card = { payment_method: 'pm_card_authenticationRequired' }
+
     const { id, next_action } = await stripe.paymentIntents.create({ ...order, confirm: true, ...card, ...back })
     const url = next_action?.redirect_to_url?.url ?? ''
     expect(await (await fetch(url)).text()).toContain('€12.50')
+
     const answered = await fetch(`${url}?says=yes`, { redirect: 'manual' })
     expect(answered.headers.get('location')).toBe(`${back.return_url}?payment_intent=${id}&redirect_status=succeeded`)
     expect(fake.ledger.charges).toHaveLength(1)
@@ -418,6 +445,7 @@ describe('with faults', () => {
     async (_what, fault, fates) => {
       const { fake, server, stripe } = await overHttp([fault])
       await using _closed = server
+
       const paid = await stripe.paymentIntents.create({
         ...order,
         confirm: true,
@@ -438,11 +466,14 @@ describe('with faults', () => {
 
   test('applies faults to read requests too', async () => {
     const { fake, pay, stripe } = setUp({ faults: [loseResponse({ kind: 'retrieve', times: 1 })] })
+
     const { id } = await pay('pm_card_visa')
     expect(await catchError(stripe.paymentIntents.retrieve(id))).toBeInstanceOf(Stripe.errors.StripeConnectionError)
+
     fake.faults.add(delay(500, { kind: 'retrieve' }))
     const asked = stripe.paymentIntents.retrieve(id)
     await expect.poll(() => fake.ledger.requests.length).toBe(3)
+
     await new Promise((resolve) => setImmediate(resolve))
     fake.clock.advance(500)
     expect((await asked).status).toBe('succeeded')

@@ -43,10 +43,12 @@ function setUp(faults: readonly Fault[] = [], more: Partial<JournaledFetchOption
 
 test('returns client_secret to every caller without storing it, even after prune()', async () => {
   const { pay, journal, billing, charges } = setUp()
+
   const paid = await pay()
   expect(paid.lastResponse.idempotencyKey).toBe(key)
   expect(JSON.stringify(await journal.get('sdk:stripe', key))).not.toMatch(/secret|sk_test/)
   expect((await pay()).client_secret).toMatch(/_secret_/)
+
   passDays(400)
   expect(await prune(billing)).toEqual({ bodies: 1, operations: 0 })
   expect(await pay()).toEqual(paid)
@@ -76,6 +78,7 @@ test("finds a refund in Stripe's events after a cached 500", async () => {
 test('does not mistake a declined payment for a paid one in a lookup', async () => {
   const { pay, stand, billing, requests, charges } = setUp([loseResponse(first)], once)
   const declined = () => pay({ payment_method: 'pm_card_chargeDeclined' })
+
   await expect(declined()).rejects.toThrow('The outcome is not known yet')
   // Stripe has an event with our key, although no money moved.
   expect(stand.events).toContainEqual(
@@ -84,6 +87,7 @@ test('does not mistake a declined payment for a paid one in a lookup', async () 
       request: expect.objectContaining({ idempotency_key: key }),
     }),
   )
+
   passDays(1)
   await expect(declined()).rejects.toThrow('The outcome is unknown')
   expect(requests.map(({ method }) => method)).toEqual(['POST', 'GET'])
@@ -106,6 +110,7 @@ test.for(['update', 'confirm', 'capture', 'cancel'] as const)(
     const { stripe, plain, requests } = setUp()
     const params = { amount: 4800, currency: 'eur', payment_method: 'pm_card_visa', capture_method: 'manual' } as const
     const confirming = action === 'capture' ? { confirm: true, off_session: true } : {}
+
     const { id } = await plain.paymentIntents.create({ ...params, ...confirming })
     const how = { idempotencyKey: key }
     const call = {
@@ -122,11 +127,13 @@ test.for(['update', 'confirm', 'capture', 'cancel'] as const)(
 
 test('resends an expired write after a manual decision, but not after an empty lookup', async () => {
   const { pay, billing, charges } = setUp([loseRequest(first)], once)
+
   for (let day = 0; day < 5; day += 1) {
     await expect(pay()).rejects.toThrow(/The outcome is (?:unknown|not known yet)/)
     passDays(1)
   }
   expect(charges).toHaveLength(0)
+
   await recordEvidence(
     billing,
     { key },
@@ -188,9 +195,12 @@ test('joins the request in flight when called again after an SDK timeout', async
 test('treats another Stripe-Account as a conflict, but not another API version or field order', async () => {
   const { pay, billing, requests, charges } = setUp([loseRequest(first)], once)
   const how = { stripeAccount: 'acct_1' }
+
   await expect(pay({ metadata: { a: 1, b: 2 } }, how)).rejects.toThrow(/The outcome is (?:unknown|not known yet)/)
+
   await billing.resume()
   expect(requests[1]?.account).toBe('acct_1')
+
   await pay({ metadata: { b: 2, a: 1 } }, { ...how, apiVersion: '2020-08-27' })
   await expect(pay({ metadata: { a: 1, b: 2 } }, { stripeAccount: 'acct_2' })).rejects.toThrow('stripe-account differs')
   expect(charges).toHaveLength(1)
@@ -227,11 +237,13 @@ test('sends nothing if the journal fails', async () => {
 
 test('emits a passed-through event for each unprotected write, with IDs masked', async () => {
   const { stripe, fetch, events, requests } = setUp()
+
   await stripe.paymentIntents.create({ amount: 100, currency: 'eur' }, { maxNetworkRetries: 1 })
   const file = { data: Buffer.from('%PDF'), name: 'a.pdf' }
   await expect(stripe.files.create({ purpose: 'dispute_evidence', file }, { idempotencyKey: key })).rejects.toThrow(
     'URL',
   )
+
   await fetch('https://stripe.test/v1/customers/ada@example.com', { method: 'POST' })
   await fetch('https://stripe.test/v1/customers/cus_1', { method: 'DELETE' })
   await fetch('https://stripe.test.example/v1/refunds', { method: 'POST' })
@@ -281,6 +293,7 @@ test.for([
   }
   const { fetch } = setUp([], { api: acme, fetch: beneath })
   const put = (query: string) => fetch(`https://acme.test/void?${query}`, { method: 'PUT', headers: { 'x-key': key } })
+
   for (const reply of [await put('a=1'), await put('a=1')])
     expect([reply.status, await reply.text()]).toEqual([code, body])
   await expect(put('a=2')).rejects.toMatchObject({ name: 'SdkCallError', kind: 'conflict' })
@@ -302,8 +315,10 @@ test('passes a 409 to the SDK if it follows a decline or is unrelated to the key
     Response.json({ api_error_code: 'invalid_state_for_request' }, { status: statuses.shift() ?? 500 })
   const request = { method: 'POST', headers: { 'x-key': key, 'chargebee-idempotency-key': key } }
   const { fetch } = setUp([], { api: acme, fetch: beneath })
+
   expect((await fetch('https://acme.test/pay?card=1', request)).status).toBe(402)
   expect((await fetch('https://acme.test/pay?card=2', request)).status).toBe(409)
+
   const chargebee = setUp([], { api: chargebeeApi({ baseUrl: acme.baseUrl }), fetch: beneath })
   expect((await chargebee.fetch('https://acme.test/pay', request)).status).toBe(409)
 })

@@ -64,8 +64,10 @@ describe('Square', () => {
         throw new TypeError('fetch failed')
       },
     ])
+
     await expect(post('v2/payments')).rejects.toMatchObject(unknown)
     await expect(post('v2/payments/cancel')).rejects.toThrow('fetch failed')
+
     await billing.resume()
     expect(requests).toHaveLength(2)
   })
@@ -171,6 +173,7 @@ describe('Adyen', () => {
         idempotencyKey: key,
         headers: { 'WWW-Authenticate': proof },
       })
+
     await expect(transfer('SCA one')).rejects.toMatchObject({
       responseHeaders: { 'www-authenticate': 'SCA challenge' },
     })

@@ -63,8 +63,10 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
     const { sdk, provider, start } = await setUp(name)
     const worker = start()
     provider.after = () => void worker.kill('SIGKILL')
+
     await once(worker, 'exit')
     expect(await sdk.billing.resume()).toMatchObject({ succeeded: 1 })
+
     forgetKeys()
     expect(await sdk.refund(500, KEY)).toBe('re_1')
     expect(provider.effects).toHaveLength(1)
@@ -94,6 +96,7 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
       second ??= sdk.refund(500, KEY)
       return new Promise<void>((resolve) => (provider.onBusy = resolve))
     }
+
     expect(await text(start().stdout)).toBe('re_1\n')
     expect(await second).toBe('re_1')
     expect(provider.effects).toHaveLength(1)
@@ -130,8 +133,10 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
   test('passes through a random key, a GET and a file upload', length, async () => {
     const { sdk, provider, passed } = await setUp(name)
     const key = '6f1c2c8e-0000-4000-9000-000000000001'
+
     expect(await sdk.refund(500, key)).toBe('re_1')
     expect(await sdk.read('re_1')).toBe('re_1')
+
     const body = new FormData()
     body.set('file', new Blob(['a receipt']))
     const headers = { authorization: 'Bearer sk_test_1', [facts[name].header ?? 'idempotency-key']: KEY }

@@ -56,10 +56,12 @@ async function listStoredIds(): Promise<string[]> {
 
 test('handles an event once, whether it is delivered or fetched first', async () => {
   const endpoint = inbox.events(mail, countEvent)
+
   await deliver(endpoint, 'done')
   await inbox.resume()
   await deliver(endpoint, 'due')
   expect(await endpoint.catchUp(toEvents('done', 'due', 'late', 'lost', 'lost'), ada)).toBe(2)
+
   await inbox.resume()
   await deliver(endpoint, 'late')
   await inbox.resume()
@@ -84,9 +86,11 @@ test('commits each page before it reads on, so that the next run finishes one th
     await released.opened
   }
   const stalled = endpoint.catchUp(hang(), ada)
+
   await reached.opened
   expect(await listStoredIds()).toHaveLength(200)
   expect(await endpoint.catchUp(events, ada)).toBe(50)
+
   released.open()
   expect(await stalled).toBe(200)
 })
@@ -116,11 +120,14 @@ test('retries an event whose handler throws, without holding up the others', asy
     await countEvent(due)
     if (isBroken && due.id === 'b') throw new Error('A bug.')
   })
+
   await endpoint.catchUp(toEvents('a', 'b', 'c'), ada)
   await inbox.resume()
   expect([await listMails(), await inbox.listFailing()]).toMatchObject([['a', 'c'], [{ id: 'b' }]])
+
   isBroken = false
   expect(await endpoint.catchUp(toEvents('a', 'b', 'c'), ada)).toBe(0)
+
   await pool.query('UPDATE billonce_events SET next_at = now()')
   await inbox.resume()
   expect(await listMails()).toEqual(['a', 'b', 'c'])
@@ -131,6 +138,7 @@ test('wakes the workers of start(), without waiting for their next poll', async 
   onTestFinished(() => void vi.useRealTimers())
   const stop = inbox.start()
   const handled = gate()
+
   await inbox.events(mail, () => handled.open()).catchUp(toEvents('a'), ada)
   await handled.opened
   await stop()
@@ -182,8 +190,10 @@ test('stores only the types in `only`, also for a copy of the source', async () 
     { id: 'wanted', type: 'invoice.paid' },
     { id: 'secret', type: 'payment_intent.created' },
   ]
+
   for (const one of [source, { ...source, name: 'connect' }])
     expect(await inbox.events(one, () => {}).catchUp(events, ada)).toBe(1)
+
   const reshaping = inbox.events({ ...source, name: 'own', read: () => [] }, () => {})
   await reshaping.catchUp(
     [
@@ -212,6 +222,7 @@ test('goes on after an event that the source does not want', async () => {
 test('a worker that is stopped while it waits for its turn takes no event', async () => {
   const [first, others] = [gate(), gate()]
   let started = 0
+
   await inbox.events(mail, () => (++started === 1 ? first : others).opened).catchUp(createEvents(5), ada)
   const resuming = inbox.resume()
   onTestFinished(async () => {
@@ -219,6 +230,7 @@ test('a worker that is stopped while it waits for its turn takes no event', asyn
     await resuming
   })
   await expect.poll(() => started).toBe(4)
+
   const onStopped = vi.fn<() => void>()
   const stop = inbox.start()
   void stop().then(onStopped)
@@ -241,6 +253,7 @@ test(
       await countEvent(due)
       running -= 1
     })
+
     await endpoint.catchUp(createEvents(40), ada)
     const stop = inbox.start()
     await Promise.all(Array.from({ length: 20 }, () => inbox.resume()))
@@ -307,13 +320,16 @@ describe('a shop with one webhook URL and a daily cron', () => {
     { tags: 'full' },
     async () => {
       const { shop, fake, send, runCron, id } = await setUp()
+
       for (const event of fake.events) expect(await send(event)).toBe(200)
       expect(shop.told).toEqual(['plan:ada:1'])
+
       fake.renew(id)
       fake.renew(id)
       fake.cancelSubscription(id)
       expect([await runCron(), await runCron()]).toEqual([3, 0])
       for (const event of fake.events) expect(await send(event)).toBe(200)
+
       await inbox.resume()
       expect(await listMails()).toEqual([
         'customer.subscription.deleted',

@@ -48,6 +48,7 @@ test.each([1000, 1001, 100_000])(
       [sendgrid({ publicKey: publicKey.export({ type: 'spki', format: 'der' }).toString('base64') }), both, [ID]],
       [microsoftGraph({ clientState: 'secret' }), `{"value":${both}}`, [ID]],
     ]
+
     // Creates the tables.
     await inbox.listFailing()
     const isTaken = levels <= 1000

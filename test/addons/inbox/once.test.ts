@@ -81,9 +81,12 @@ function clientOf(over: Partial<Parameters<typeof createBillingClient>[0]>): Bil
 
 test('applies 20 concurrent duplicates once, and answers each with the result or 409', async () => {
   const replies = await Promise.all(Array.from({ length: 20 }, () => send({ amount: 10 })))
+
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
+
   const firsts = replies.filter((reply) => reply.status === 200 && !reply.headers.has('idempotent-replayed'))
   expect(firsts).toHaveLength(1)
+
   for (const reply of replies) {
     if (reply.status === 200) expect(await reply.json()).toEqual({ id: 'key-1', balance: 90 })
     else expect([reply.status, reply.headers.get('retry-after')]).toEqual([409, '1'])
@@ -98,12 +101,15 @@ test('responds with 409 while the first request is running, then replays its res
     await working.opened
     return await consume(asked)
   })
+
   await Promise.race([begun.opened, first])
   const second = await send({ amount: 10 })
   expect(second.status).toBe(409)
   expect(second.headers.get('retry-after')).toBe('1')
+
   working.open()
   expect((await first).status).toBe(200)
+
   const third = await send({ amount: 10 })
   expect([third.status, third.headers.get('idempotent-replayed')]).toEqual([200, 'true'])
   expect(await third.text()).toBe(await (await first).text())
@@ -182,6 +188,7 @@ test('deduplicates keys per account, even if the account name contains SQL synta
 test('gives two accounts with the same key different operation IDs', async () => {
   const fakeApi = createFakeApi()
   const schema = 'once_names'
+
   await pool.query(postgresJournalSql({ schema }))
   const billing = clientOf({
     baseUrl: 'https://billing.test',
@@ -214,6 +221,7 @@ test('gives two accounts with the same key different operation IDs', async () =>
   await billing.resume()
   await billing.close()
   expect(fakeApi.ledger.effects).toHaveLength(pairs.length)
+
   const charged = new Set(fakeApi.ledger.effects.map(({ params }) => params['customer']))
   expect(charged).toEqual(new Set(pairs.map(([account]) => account)))
   expect(names.size).toBe(pairs.length)
@@ -232,7 +240,9 @@ test('rejects a key that contains "undefined", unless its response is already st
     const reply = await send({ amount: 10 }, { key })
     expect([reply.status, await reply.json()]).toMatchObject([400, { error: { code: 'idempotency_key_invalid' } }])
   }
+
   expect(await effects()).toEqual({ debits: 0, credits: 100 })
+
   await send({ amount: 10 })
   await pool.query("UPDATE billonce_requests SET key = 'order-undefined'")
   expect((await send({ amount: 10 }, { key: 'order-undefined' })).headers.get('idempotent-replayed')).toBe('true')
@@ -254,6 +264,7 @@ test('rolls back when the handler throws, and runs it again on a retry', async (
     if (calls < 3) throw new Error('flaky')
     return result
   }
+
   const replies = [await send({ amount: 10 }, {}, flaky), await send({ amount: 10 }, {}, flaky)]
   expect(replies.map(({ status }) => status)).toEqual([500, 500])
   expect(errors).toEqual([new Error('flaky'), new Error('flaky')])
@@ -294,6 +305,7 @@ test.each<[name: string, work: OnceWork]>([
     await consume(asked)
     return await ending(asked)
   })
+
   expect(reply.status).toBe(500)
   expect(errors).toHaveLength(1)
   expect(await effects()).toEqual({ debits: 0, credits: 100 })
@@ -302,6 +314,7 @@ test.each<[name: string, work: OnceWork]>([
 
 test('allows savepoints in the handler, and serializes a Date in its result', async () => {
   const at = new Date(0)
+
   const reply = await send({ amount: 10 }, {}, async (asked) => {
     await asked.db.query('SAVEPOINT part')
     await consume(asked)
@@ -321,11 +334,13 @@ test('uses the key as the default response ID', async () => {
 test('rolls back a declined debit, and applies the next revision once after a top-up', async () => {
   const billing = clientOf({ fetch: createInboxFetch(inbox, 'ada') })
   const buy = { operationId: 'export-7' }
+
   expect(await billing.consumeCredits({ amount: 150 }, buy)).toMatchObject({
     status: 'rejected',
     rejection: { code: 'insufficient_credits', behindKey: true },
   })
   expect(await effects()).toEqual({ debits: 0, credits: 100 })
+
   await pool.query(`UPDATE balances SET credits = credits + 100 WHERE account = 'ada'`)
   const next = { ...buy, revision: 2 }
   expect(await billing.consumeCredits({ amount: 150 }, next)).toMatchObject({
@@ -351,6 +366,7 @@ test.each([
       return reply
     },
   })
+
   expect(await billing.consumeCredits({ amount }, { operationId: 'export-7' })).toMatchObject({ status })
   expect(requests).toBe(3)
   expect(await effects()).toEqual(expected)
@@ -364,6 +380,7 @@ test('counts usage once when two workers report the same operation ID', { tags: 
     return undefined
   }
   const workers = [1, 2].map(() => clientOf({ fetch: createInboxFetch(inbox, 'ada', count) }))
+
   const outcomes = await Promise.all(
     workers.map((billing) => billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' })),
   )
@@ -378,7 +395,9 @@ test("enqueues a follow-up charge once, in the request's transaction", async () 
     await enqueueIn(billing, db, 'charge', { amount: 500, currency: 'eur' }, { operationId: key })
     return undefined
   }
+
   for (const _ of [1, 2]) expect((await send({}, {}, charge)).status).toBe(200)
+
   const { rows } = await pool.query('SELECT operation_id, state FROM billonce_entries')
   expect(rows).toEqual([{ operation_id: 'key-1', state: 'pending' }])
   await billing.close()
@@ -386,6 +405,7 @@ test("enqueues a follow-up charge once, in the request's transaction", async () 
 
 test('inboxSql() creates the tables in a custom schema, and can run twice', { tags: 'full' }, async () => {
   const place = { schema: 'billing', prefix: 'in_' }
+
   await pool.query(inboxSql(place))
   await pool.query(inboxSql(place))
   inbox = createInbox({ pool, ...place })
@@ -412,6 +432,7 @@ test('forces synchronous_commit on when the session has it off', async () => {
   const hasty = new pg.Pool({ connectionString: server.url, options: '-c synchronous_commit=off' })
   onTestFinished(() => hasty.end())
   inbox = createInbox({ pool: hasty })
+
   const reply = await send({}, {}, async ({ db }) => {
     const { rows } = await db.query<object>(`SELECT current_setting('synchronous_commit') AS commit`)
     return rows[0]
@@ -427,12 +448,15 @@ test('replays the result on a retry after the response to COMMIT was lost', asyn
     await far.end()
   })
   inbox = createInbox({ pool: far, onError: (error) => errors.push(error) })
+
   // The first request creates the tables.
   expect((await send({ amount: 200 }, { key: 'first' })).status).toBe(402)
+
   // This INSERT is sent in the same batch as the COMMIT.
   proxy.cutAfter('INSERT INTO "public"."billonce_requests"')
   expect((await send({ amount: 10 })).status).toBe(500)
   expect([proxy.cuts, errors.length]).toEqual([1, 1])
+
   const reply = await send({ amount: 10 })
   expect([reply.status, reply.headers.get('idempotent-replayed')]).toEqual([200, 'true'])
   expect(await effects()).toEqual({ debits: 1, credits: 90 })
@@ -447,6 +471,7 @@ test('works before and after express.json(), but not after a parser of forms', a
   app.post('/below', route)
   const listener = app.listen(0, '127.0.0.1')
   onTestFinished(() => listener.close().closeAllConnections())
+
   await once(listener, 'listening')
   const baseUrl = `http://127.0.0.1:${(listener.address() as AddressInfo).port}`
   const billing = clientOf({ baseUrl })
@@ -454,11 +479,13 @@ test('works before and after express.json(), but not after a parser of forms', a
     status: 'succeeded',
     receipt: { balance: 90 },
   })
+
   const headers = { 'idempotency-key': 'key-1', 'content-type': 'application/json' }
   const post = (init: RequestInit) => fetch(`${baseUrl}/below`, { method: 'POST', headers, ...init })
   const statuses = []
   for (const amount of [10, 10, 11]) statuses.push((await post({ body: JSON.stringify({ amount }) })).status)
   expect(statuses).toEqual([200, 200, 422])
+
   const below = await post({ headers: { 'idempotency-key': 'key-2' }, body: new URLSearchParams({ amount: '10' }) })
   expect([below.status, await below.json()]).toMatchObject([500, { error: { code: 'body-already-read' } }])
   expect(errors).toHaveLength(1)
@@ -473,6 +500,7 @@ test.each(['usage', 'a custom write'])('allows the next revision of %s after dec
     kind === 'usage'
       ? billing.recordUsage({ meter: 'pages', quantity }, { operationId: 'a', revision })
       : billing.write(jsonWrite({ kind: 'sale', path: '/sales' }), { quantity }, { operationId: 'a', revision })
+
   expect([(await call(500, 1)).status, (await call(5, 2)).status]).toEqual(['rejected', 'succeeded'])
   expect(await effects()).toEqual({ debits: 1, credits: 95 })
 })
@@ -487,6 +515,7 @@ test.each(
   'applies a request once when the backend is killed %s',
   async (_, moment) => {
     const port = String(await findFreePort())
+
     const program = await bundleProgram(join(import.meta.dirname, 'programs/backend.ts'))
     const start = async (dieAt: string): Promise<ChildProcess> => {
       const args = [program, server.url, port, dieAt]
@@ -500,6 +529,7 @@ test.each(
     const outcome = billing.consumeCredits({ amount: 10 }, { operationId: 'export-7' })
     const [, signal] = (await once(first, 'exit')) as [unknown, string]
     expect(signal).toBe('SIGKILL')
+
     await start('never')
     expect(await outcome).toMatchObject({ status: 'succeeded', receipt: { balance: 90 } })
     expect(await effects()).toEqual({ debits: 1, credits: 90 })

@@ -34,10 +34,12 @@ test('Stripe: rejects a wrong secret, a changed body and a signature older than 
   const headers = { 'stripe-signature': signature }
   vi.setSystemTime(1_800_000_299_000)
   const source = stripeEvents({ secret: ['whsec_connect', secret] })
+
   expect(await read(source, text, headers)).toEqual([{ id: 'evt_1', event: { id: 'evt_1', type: 'invoice.paid' } }])
   expect(await read(source, `${text} `, headers)).toBeUndefined()
   expect(await read(source, text)).toBeUndefined()
   expect(await read(stripeEvents({ secret: 'whsec_other' }), text, headers)).toBeUndefined()
+
   vi.setSystemTime(1_800_000_301_000)
   expect(await read(source, text, headers)).toBeUndefined()
   expect(() => stripeEvents({ secret: 'sk_test_1' })).toThrow('secret must be')
@@ -51,6 +53,7 @@ test('Stripe: with `only`, drops other event types after checking their signatur
     const signature = Stripe.webhooks.generateTestHeaderString({ payload, secret: signedWith })
     return read(source, payload, { 'stripe-signature': signature })
   }
+
   expect(await send('invoice.paid')).toMatchObject([{ id: 'evt_1' }])
   expect(await send('payment_intent.created')).toEqual([])
   expect(await send('payment_intent.created', 'whsec_other')).toBeUndefined()
@@ -66,8 +69,10 @@ test('accepts a secret with a trailing newline, and a numeric event ID', async (
   const payload = '{"id":1234567890123456789}'
   const secret = 'whsec_test'
   const signature = Stripe.webhooks.generateTestHeaderString({ payload, secret, timestamp: 1_800_000_000 })
+
   const events = await read(stripeEvents({ secret: `${secret}\n` }), payload, { 'stripe-signature': signature })
   expect(events).toMatchObject([{ id: '1234567890123456789' }])
+
   const graph = microsoftGraph({ clientState: 'secret\n' })
   for (const clientState of ['secret', 'secret\n'])
     expect(await read(graph, JSON.stringify({ value: [{ id: 7, clientState }] }))).toMatchObject([{ id: '7' }])
@@ -86,6 +91,7 @@ test.each(['webhook', 'svix'])(
         [`${prefix}-timestamp`]: '1614265330',
         [`${prefix}-signature`]: signature,
       })
+
     for (const atMs of [1_614_265_031_000, 1_614_265_629_000]) {
       vi.setSystemTime(atMs)
       expect(await sent(right)).toEqual([{ id, event: { test: 2_432_232_314 } }])
@@ -121,15 +127,18 @@ test('SendGrid: verifies the test vector from its SDKs', async () => {
       'MEUCIGHQVtGj+Y3LkG9fLcxf3qfI10QysgDWmMOVmxG0u6ZUAiEAyBiXDWzM+uOe5W0JuG+luQAbPIqHh89M15TluLtEZtM=',
     'x-twilio-email-event-webhook-timestamp': '1600112502',
   }
+
   expect(await read(source, text, headers)).toEqual([{ id: event.sg_event_id, event }])
   expect(await read(source, text.trim(), headers)).toBeUndefined()
   expect(await read(source, text)).toBeUndefined()
+
   const later = { ...headers, 'x-twilio-email-event-webhook-timestamp': '1600112503' }
   expect(await read(source, text, later)).toBeUndefined()
 })
 
 test('Microsoft Graph: completes the handshake, and checks clientState', async () => {
   const source = microsoftGraph({ clientState: 'secret' })
+
   const answer = await read(source, '', {}, '?validationToken=Validation%3A+a%2Bb')
   if (!(answer instanceof Response)) expect.fail('There is no answer.')
   expect([answer.status, answer.headers.get('content-type'), await answer.text()]).toEqual([
@@ -137,6 +146,7 @@ test('Microsoft Graph: completes the handshake, and checks clientState', async (
     'text/plain',
     'Validation: a+b',
   ])
+
   const notifications = (...states: readonly string[]): string =>
     JSON.stringify({ value: states.map((clientState, index) => ({ id: `n${index}`, clientState, resource: 'me' })) })
   expect(await read(source, notifications('secret', 'secret'))).toMatchObject([{ id: 'n0' }, { id: 'n1' }])
@@ -162,6 +172,7 @@ test.each([
   // A rejected webhook never reaches the database, so this pool never connects.
   const endpoint = createInbox({ pool: new pg.Pool(), onError: (error) => errors.push(error) }).events(source, () => {})
   const request = new Request('https://shop.example/hooks', { method: 'POST', headers, body: '{"test": 2432232314}' })
+
   expect((await endpoint(request, { account: 'shop' })).status).toBe(400)
   expect(String(errors)).toContain(`this machine's clock is ${words}`)
 })

@@ -49,6 +49,7 @@ test.each([
     if (!cache.has(url[part])) cache.set(url[part], await shop.payments.handle(new Request(url)))
     return cloneAndKeep(cache.get(url[part])!)
   })
+
   expect(await comeBack(shop, page, 'no')).toBe('rejected')
   expect(await comeBack(shop, page, 'yes')).toBe(status)
 })
@@ -79,6 +80,7 @@ test('every route accepts a trailing slash and responds with no-store', async ()
   const shop = openShop()
   const headers = { 'content-type': 'application/json', 'idempotency-key': 'k1' }
   const body = JSON.stringify({ ...order, ...chairs, paymentMethod: 'pm_card_visa' })
+
   const replies = [await shop.ask('charges/', { method: 'POST', headers, body })]
   const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
   replies.push(await shop.ask('webhook/', { method: 'POST', headers: webhook.headers, body: await webhook.text() }))

@@ -53,6 +53,7 @@ describe('charges once when a response is lost', () => {
       if (requests === 1) throw new TypeError('fetch failed')
       return response
     }) as typeof globalThis.fetch
+
     expect(await press(shop, shop.newPage({ fetch }))).toMatchObject(paid)
     expect(requests).toBe(2)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -94,6 +95,7 @@ test('another backend finishes the payment when the first is killed during the c
     shop.payments = shop.newBackend()
   }, 2900)
   const beganAtMs = Date.now()
+
   expect(await press(shop, shop.newPage({ fetch: fromPage }))).toMatchObject(paid)
   expect(Date.now() - beganAtMs).toBeLessThan(3000 + 5000)
   expect(stripe.ledger.charges).toHaveLength(1)
@@ -130,12 +132,14 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
     'find() returns "checking" and the status route responds with 503 (backend killed: %s)',
     async (isKilled) => {
       const shop = openShop(slowly)
+
       const { pressed } = await cutOff(shop)
       const { payments } = shop
       if (isKilled) shop.payments = shop.newBackend()
       expect(await settled(shop.payments.find('order-991'))).toEqual({ status: 'checking' })
       expect((await shop.ask('charges/order-991')).status).toBe(503)
       expect(await settled(pressed)).toMatchObject(paid)
+
       await settled(payments.close())
       expect(await shop.payments.find('order-991')).toMatchObject({ status: 'paid' })
     },
@@ -151,12 +155,15 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
 
   test('does not report a failure if the customer signs out meanwhile and pays again', async () => {
     const shop = openShop(slowly)
+
     const { page, pressed } = await cutOff(shop)
     shop.orders.clear()
     expect(await settled(pressed)).toMatchObject({ status: 'unknown' })
     expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
+
     await advanceTime(5000)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
+
     shop.orders.set('order-991', chairs)
     expect(await press(shop, page)).toMatchObject(paid)
   })
@@ -171,9 +178,11 @@ describe('never reports "not paid" while Stripe is processing a card', () => {
 test('returns price-changed and voids the open 3-D Secure challenge if the total changes', async () => {
   const shop = openShop()
   const page = shop.newPage()
+
   const check = addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
   shop.orders.set('order-991', { ...chairs, amount: 6000 })
   expect(await press(shop, page)).toMatchObject({ status: 'rejected', rejection: { code: 'price-changed' } })
+
   shop.stripe.answerCheck(check, 'yes')
   expect(shop.stripe.ledger.charges).toEqual([])
   expect(await press(shop, page, 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
@@ -210,9 +219,11 @@ test('a repeated POST returns paid after 3-D Secure, although Stripe replays its
   })
   const post = async (): Promise<unknown> =>
     await (await settled(shop.ask('charges', { method: 'POST', headers, body }))).json()
+
   const first = (await post()) as { nextAction: { url: string } }
   // A repeat before the customer authenticates leaves the challenge open.
   expect(await post()).toEqual(first)
+
   shop.stripe.answerCheck(first.nextAction.url, 'yes')
   expect(await post()).toMatchObject(paid)
   expect(shop.told).toEqual(['order-991'])
@@ -224,6 +235,7 @@ test.each([false, true])(
   async (isStarted) => {
     const shop = openShop()
     if (isStarted) shop.payments.start()
+
     shop.stripe.answerCheck(addressOf(await press(shop, shop.newPage(), 'pm_card_threeDSecure2Required')), 'yes')
     const webhook = await shop.stripe.webhook(shop.stripe.events.at(-1)!)
     for (const fault of [status(500), status(429), loseResponse()]) {
@@ -264,6 +276,7 @@ describe('charges once when the payment is submitted twice', () => {
 
   test('charges once when two tabs or devices submit different cards at the same time', async () => {
     const shop = openShop({ stripe: { latencyMs: 300 } })
+
     const outcomes = await Promise.all([
       press(shop, shop.newPage()),
       press(shop, shop.newPage({ scope: 'user-7' }), 'pm_card_mastercard'),
@@ -312,7 +325,9 @@ describe('after a declined card', () => {
     }
     const saved = shop.stripe.saveCard(card as never, 'cus_1')
     const page = shop.newPage()
+
     expect(await press(shop, page, saved)).toMatchObject({ status: 'rejected' })
+
     decline = undefined as never
     expect(await press(shop, page, saved)).toMatchObject(paid)
     expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -358,8 +373,10 @@ describe.each([false, true])(
     test('charges once when the customer authenticates', async () => {
       const shop = open()
       const page = shop.newPage()
+
       const check = addressOf(await press(shop, page, secure))
       expect(shop.stripe.ledger.charges).toHaveLength(0)
+
       shop.stripe.answerCheck(check, 'yes')
       await settled(reconcile(page))
       expect(await settled(page.find({ kind: 'charge', ...order }))).toMatchObject(paid)
@@ -371,6 +388,7 @@ describe.each([false, true])(
     test('accepts another card after authentication fails', async () => {
       const shop = open()
       const page = shop.newPage()
+
       shop.stripe.answerCheck(addressOf(await press(shop, page, secure)), 'no')
       await settled(reconcile(page))
       const rejection = { code: 'payment_intent_authentication_failure' }
@@ -382,6 +400,7 @@ describe.each([false, true])(
     test('charges once when authentication fails and then succeeds', async () => {
       const shop = open()
       const page = shop.newPage()
+
       const first = addressOf(await press(shop, page, secure))
       shop.stripe.answerCheck(first, 'no')
       const second = addressOf(await press(shop, page, secure))
@@ -397,8 +416,10 @@ describe.each([false, true])(
     test('charges once when the customer pays on one device, then authenticates on another', async () => {
       const shop = open()
       const phone = shop.newPage()
+
       const check = addressOf(await press(shop, phone, secure))
       expect(await press(shop, shop.newPage())).toMatchObject(paid)
+
       shop.stripe.answerCheck(check, 'yes')
       await settled(reconcile(phone))
       expect(await settled(phone.find({ kind: 'charge', ...order }))).toMatchObject(paid)
@@ -454,6 +475,7 @@ test.each([
   }) as typeof fetch
   const paymentMethod = shop.stripe.token('pm_card_chargeDeclined')
   const first = shop.newPage({ journal, fetch: slow }).charge({ ...chairs, paymentMethod }, order)
+
   await advanceTime(1000)
   const second = shop.newPage({ journal })
   const pressed = second.charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, order)
@@ -472,9 +494,12 @@ test('never charges a card submitted offline after the customer has switched to 
     return await shop.payments.handle(new Request(url, init))
   }) as typeof globalThis.fetch
   const page = shop.newPage({ fetch })
+
   expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
+
   isOffline = false
   expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+
   page.start()
   await advanceTime(3_600_000)
   expect(shop.stripe.ledger.charges).toHaveLength(0)
@@ -491,7 +516,9 @@ test('does not send a week-old payment attempt on the next visit', async () => {
   const page = shop.newPage({ fetch })
   shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
   const saved = shop.stripe.saveCard('pm_card_visa', 'cus_1')
+
   expect(await press(shop, page, saved)).toMatchObject({ status: 'unknown' })
+
   await advanceTime(7 * DAY_MS)
   isOffline = false
   page.start()
@@ -529,10 +556,13 @@ describe('an off-session charge of a saved card', () => {
   test('charges once, however often the job runs', async () => {
     const shop = openShop({ stripe: { faults: [loseResponse({ kind: 'confirm', times: 1 })] } })
     const job = rent(shop, shop.stripe.saveCard('pm_card_visa', 'cus_1'))
+
     expect(await job()).toMatchObject({ status: 'paid' })
+
     await advanceTime(3 * DAY_MS)
     expect(await job()).toMatchObject({ status: 'paid' })
     expect(shop.stripe.ledger.charges).toMatchObject([{ customer: 'cus_1', amount: 5000 }])
+
     const confirm = shop.stripe.ledger.requests.find(({ kind }) => kind === 'confirm')
     expect(Object.fromEntries(new URLSearchParams(confirm?.body))).toMatchObject({
       off_session: 'true',
@@ -595,6 +625,7 @@ describe('an off-session charge of a saved card', () => {
     const shop = openShop()
     shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
     const job = rent(shop, shop.stripe.saveCard('pm_card_authenticationRequired', 'cus_1'))
+
     expect(await job()).toEqual({ status: 'declined', code: 'authentication_required' })
     expect(await job()).toEqual({ status: 'declined', code: 'authentication_required' })
     expect(await press(shop, shop.newPage())).toMatchObject(paid)
@@ -613,7 +644,9 @@ test('returns the last known status when the deadline passes during a status che
   const page = shop.newPage({ fetch })
   const paymentMethod = shop.stripe.token('pm_sepaDebit_successDelayed_de')
   const charge = (): Promise<Outcome> => page.charge({ ...chairs, paymentMethod }, { ...order, deadlineMs: 5000 })
+
   expect(await settled(charge())).toMatchObject({ status: 'accepted' })
+
   isSlow = true
   expect(await settled(charge())).toMatchObject({ status: 'accepted' })
   await page.close()
@@ -622,10 +655,12 @@ test('returns the last known status when the deadline passes during a status che
 test('polls Stripe at most once a second, however often pages poll', async () => {
   const shop = openShop()
   const page = shop.newPage()
+
   addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
   const asked = shop.stripe.ledger.requests.length
   for (let times = 0; times < 20; times += 1) await shop.ask('charges/order-991')
   expect(shop.stripe.ledger.requests).toHaveLength(asked + 1)
+
   await advanceTime(1000)
   await shop.ask('charges/order-991')
   expect(shop.stripe.ledger.requests).toHaveLength(asked + 2)
@@ -668,8 +703,10 @@ test('runs onPaid once when two backends on one journal see a payment at once', 
   const other = shop.newBackend()
   const paymentMethod = shop.stripe.token('pm_card_visa')
   const pressed = shop.newPage().charge({ ...chairs, paymentMethod }, order)
+
   await advanceTime(500)
   expect(calls).toHaveLength(1)
+
   other.start()
   await advanceTime(120_000)
   expect(await pressed).toMatchObject(paid)
@@ -689,10 +726,13 @@ test('reports paid while onPaid fails for a day, and retries onPaid until it suc
     },
   })
   shop.payments.start()
+
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
+
   await advanceTime(DAY_MS)
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
   expect(shop.errors.length).toBeGreaterThan(24)
+
   isBroken = false
   await advanceTime(61 * 60_000)
   expect(done).toEqual(['order-991'])
@@ -703,11 +743,14 @@ test('reports paid while onPaid fails for a day, and retries onPaid until it suc
 test('a backend that lost its journal does not charge again on the same day', async () => {
   const shop = openShop()
   const page = shop.newPage()
+
   // Two intents: one waits for 3-D Secure, the other is paid.
   addressOf(await press(shop, page, 'pm_card_threeDSecure2Required'))
   expect(await press(shop, page)).toMatchObject(paid)
+
   shop.payments = shop.newBackend({ journal: memoryJournal() })
   expect(await press(shop, shop.newPage())).toMatchObject(paid)
+
   // With another price the key does not find the intent, and search lags. Listing recent intents finds it.
   shop.payments = shop.newBackend({ journal: memoryJournal() })
   shop.orders.set('order-991', { ...chairs, amount: 6000 })
@@ -756,6 +799,7 @@ describe('a webhook', () => {
           void answers.push(shop.stripe.webhook(event).then(async (request) => await shop.payments.handle(request))),
       },
     })
+
     expect(await press(shop, shop.newPage())).toMatchObject(paid)
     expect((await settled(Promise.all(answers))).map(({ status }) => status)).toEqual([200, 200])
     expect(shop.told).toEqual(['order-991'])
@@ -764,6 +808,7 @@ describe('a webhook', () => {
 
   test('ignores a late webhook about an earlier failure once the order is paid', async () => {
     const { shop, send } = await answered()
+
     await send()
     const first = shop.stripe.events[0]
     if (!first) throw new Error('Nothing happened.')
@@ -786,6 +831,7 @@ describe('a webhook', () => {
     const intent = { id: 'pi_9', object: 'payment_intent', status: 'succeeded', metadata: {} }
     const event = shop.stripe.events[0]
     if (!event) throw new Error('Nothing happened.')
+
     for (const object of [intent, { ...intent, metadata: { billonce_key: 'k' } }, { object: 'invoice' }]) {
       const request = await shop.stripe.webhook({ ...event, data: { object } })
       expect((await shop.payments.handle(request)).status).toBe(200)

@@ -235,6 +235,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
     test('keeps the reason of a decline, and accepts another card', async () => {
       const { id } = await intents.create(price)
       const decline = { code: 'card_declined', decline_code: 'insufficient_funds' }
+
       const error = await getError(confirm(id, 'pm_card_visa_chargeDeclinedInsufficientFunds'))
       expect(error).toMatchObject({ statusCode: 402, ...decline })
       expect(await intents.retrieve(id)).toMatchObject({
@@ -248,6 +249,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       const token = await stripe.testHelpers.confirmationTokens.create({
         payment_method: 'pm_card_threeDSecure2Required',
       })
+
       const { id } = await intents.create(price)
       const params = { confirmation_token: token.id, return_url: RETURN_URL, use_stripe_sdk: false }
       const { status, next_action } = await intents.confirm(id, params)
@@ -288,7 +290,9 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
         const error = await findError(intents.confirm(id, { confirmation_token: token.id, return_url: RETURN_URL }))
         return { error, status: (await intents.retrieve(id)).status }
       }
+
       expect(await confirmWith(saving)).toEqual({ error: undefined, status: 'succeeded' })
+
       const { error, status } = await confirmWith({})
       const rejected = { statusCode: 400, message: expect.stringContaining('setup_future_usage') }
       expect({ error, status }).toMatchObject(
@@ -299,12 +303,14 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('is listed at once, newest first, by customer and time', async () => {
       const customer = await newCustomer()
+
       const [first, second] = [
         await intents.create({ ...price, customer }),
         await intents.create({ ...price, customer }),
       ]
       const query = { customer, created: { gte: first.created, lte: second.created }, limit: 1 }
       expect(await intents.list(query)).toMatchObject({ has_more: true, data: [{ id: second.id }] })
+
       const rest = await intents.list({ ...query, starting_after: second.id })
       expect(rest).toMatchObject({ has_more: false, data: [{ id: first.id }] })
     })
@@ -355,6 +361,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
     test('is open for a day, and has no intent or subscription before the customer pays', async () => {
       const customer = await newCustomer()
       const session = await createSession({ ...params, customer })
+
       expect(session).toMatchObject({ mode, status: 'open', payment_status: 'unpaid', amount_total: 1000 })
       expect(session).toMatchObject({ invoice: null, payment_intent: null, subscription: null })
       expect(Math.abs(session.expires_at - session.created - 86_400)).toBeLessThan(5)
@@ -376,8 +383,10 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
     test('undocumented: has a client secret if it is embedded, which a GET may repeat', async () => {
       const embedded = { ...params, ui_mode: 'embedded_page', return_url: RETURN_URL } as const
       const { id, url, client_secret } = await createSession(embedded)
+
       expect(url).toBeNull()
       expect(client_secret).toContain(`${id}_secret_`)
+
       const retrieved = await sessions.retrieve(id)
       expect(retrieved).toMatchObject({
         client_secret: expect.toBeOneOf([client_secret, null]),
@@ -403,6 +412,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
     test('undocumented: is replayed or rejected after its expires_at has come nearer than 30 minutes', async () => {
       const [params, key] = [{ expires_at: nowS() + 30 * 60 + 15 }, newKey()]
       const { id } = await createSession(params, key)
+
       await wait(30)
       const repeat = createSession(params, key)
       const error = await findError(repeat)
@@ -453,16 +463,19 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('is listed at once with its price, and after its end only with status=all', async () => {
       const { customer, priceId, metadata, subscribe } = await setUp()
+
       const ended = await subscribe()
       await wait(1)
       const live = await subscribe()
       await subscriptions.cancel(ended.id)
       expect(getIds(await subscriptions.list({ customer }))).toEqual([live.id])
+
       const query = { customer, status: 'all', limit: 1 } as const
       expect(await subscriptions.list(query)).toMatchObject({
         has_more: true,
         data: [{ id: live.id, status: 'trialing', metadata, items: { data: [{ price: { id: priceId } }] } }],
       })
+
       const rest = await subscriptions.list({ ...query, starting_after: live.id })
       expect(rest).toMatchObject({ has_more: false, data: [{ id: ended.id, status: 'canceled' }] })
     })
@@ -477,8 +490,10 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('has an invoice with its metadata, whose line has its price and period', async () => {
       const { priceId, metadata, subscribe } = await setUp()
+
       const { id: subscription, items, trial_end: end } = await subscribe()
       expect(items.data).toMatchObject([{ current_period_end: end }])
+
       const [id = ''] = getIds(await stripe.invoices.list({ subscription }))
       expect(await stripe.invoices.retrieve(id)).toMatchObject({
         billing_reason: 'subscription_create',
@@ -490,6 +505,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('has events that are listed by type and time, newest first, with the same IDs each time', async () => {
       const { id, created, latest_invoice } = await (await setUp()).subscribe()
+
       await wait(2)
       await subscriptions.cancel(id)
       const query = { types: ['invoice.paid', 'customer.subscription.deleted'], created: { gte: created }, limit: 1 }
@@ -537,10 +553,13 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('bills a full period when its trial ends early, and the intent leads to that invoice', async () => {
       const { first, priceId } = await setUp()
+
       expect(first).toMatchObject({ status: 'paid', total: 2000, status_transitions: { paid_at: expect.any(Number) } })
+
       const charged = first.lines.data.filter(({ amount }) => amount !== 0)
       expect(charged).toMatchObject([{ quantity: 2, pricing: { price_details: { price: priceId } } }])
       expect(charged.map(getDetails)).toMatchObject([{ proration: false }])
+
       note(`${first.billing_reason}, with ${first.lines.data.length - 1} lines of amount 0`)
       const [payment_intent = ''] = getIds(await intents.list({ customer: first.customer as string }))
       const { data } = await stripe.invoicePayments.list({ payment: { type: 'payment_intent', payment_intent } })
@@ -549,8 +568,10 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('credits all old seats and charges all new ones, and a negative total counts as paid', async () => {
       const { change, first } = await setUp()
+
       const invoice = await change({ quantity: 1 }, AT_ONCE)
       expect(invoice).toMatchObject({ status: 'paid', total: -1000, amount_paid: 0 })
+
       const lines = invoice.lines.data.toSorted((a, b) => a.amount - b.amount)
       expect(lines).toMatchObject([
         { amount: -2000, quantity: 2 },
@@ -565,10 +586,13 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('embeds ten lines, and lists all. Undocumented: what unused time of an unbilled proration names', async () => {
       const { change, first } = await setUp()
+
       for (const quantity of [3, 4, 5, 6, 7]) expect((await change({ quantity }, {})).id).toBe(first.id)
+
       const { id, lines } = await change({ quantity: 8 }, AT_ONCE)
       const { data } = await stripe.invoices.listLineItems(id, { limit: 100 })
       expect([lines.data.length, lines.has_more, data.length]).toEqual([10, true, 12])
+
       const named = data
         .filter(({ amount, quantity }) => amount < 0 && quantity !== 2)
         .map((line) => getDetails(line)?.proration_details?.credited_items?.invoice)
@@ -581,9 +605,11 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       async (proration_behavior) => {
         const { id, change } = await setUp()
         const yearly = await createPrice('year', 10_000)
+
         const { lines } = await change({ price: yearly }, { proration_behavior })
         const [item] = (await stripe.subscriptionItems.list({ subscription: id })).data
         expect(item).toMatchObject({ price: { id: yearly }, quantity: 1 })
+
         const line = lines.data.find(({ pricing }) => pricing?.price_details?.price === yearly)
         if (!line && proration_behavior !== 'always_invoice') return note('not at once')
         expect(line).toMatchObject({ amount: 10_000, period: { end: item?.current_period_end } })
@@ -606,7 +632,9 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
         recurring: { interval: 'year', interval_count: 1 },
         unit_amount: 10_000,
       }
+
       expect(await stripe.prices.retrieve(id)).toMatchObject(expected)
+
       const session = await createSession({ mode: 'subscription', line_items: [{ price: id, quantity: 3 }] })
       expect((await sessions.listLineItems(session.id)).data).toMatchObject([{ price: expected, quantity: 3 }])
     })
@@ -623,6 +651,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
     test('charge a saved card once, and refund it once', async () => {
       const payments = setUp()
+
       const { customer, payment_method: paymentMethod } = await saveCard('pm_card_visa')
       for (const _repeat of [1, 2]) {
         expect(await payments.charge('order-1', { ...price, customer, paymentMethod })).toMatchObject({
@@ -630,6 +659,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
         })
         expect(await payments.refund('order-1', { id: 'return-1', amount: 400 })).toMatchObject({ status: 'refunded' })
       }
+
       const ids = getIds(await intents.list({ customer }))
       expect(ids).toHaveLength(1)
       expect((await refunds.list({ payment_intent: ids[0] ?? '' })).data).toMatchObject([{ amount: 400 }])
@@ -643,17 +673,22 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       const [payments, customer] = [setUp(), await newCustomer()]
       const checkout = () =>
         payments.checkout('order-1', { customer, lifetimeMs: 30 * 60_000, stripe: { ...params, ...NOT_MANAGED } })
+
       const first = await checkout()
       expect(first).toMatchObject({ status: 'requires-action' })
+
       const second = await checkout()
       const open = await sessions.list({ customer, status: 'open' })
       expect(open.data).toHaveLength(1)
+
       // Without the client secret from a GET, billonce replaces an embedded session.
       const { url, client_secret } = await sessions.retrieve(open.data[0]?.id ?? '')
       const isReplaced = url === null && client_secret === null
       expect(second).toEqual(isReplaced ? { ...first, clientSecret: expect.stringContaining('_secret_') } : first)
+
       if (isReplaced) note('replaced by the second call')
       expect(await payments.cancel('order-1')).toBe('canceled')
+
       const statuses = (await sessions.list({ customer })).data.map(({ status }) => status)
       expect(statuses).toEqual(isReplaced ? ['expired', 'expired'] : ['expired'])
     })
@@ -664,6 +699,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       ['a tax code', { tax_code: 'txcd_10103000' }],
     ])('open a session for a product with %s, or report Managed Payments', async (_name, taxCode) => {
       const errors: string[] = []
+
       const [payments, customer] = [setUp((error) => errors.push(String(error))), await newCustomer()]
       const price_data = { ...priceData, product_data: { ...priceData.product_data, ...taxCode } }
       const params = { line_items: [{ price_data, quantity: 1 }] }
@@ -671,6 +707,7 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       expect([status, errors]).toEqual(
         status === 'refused' ? [status, [expect.stringContaining('Managed Payments')]] : ['requires-action', []],
       )
+
       note(errors[0]?.replace(/.*?(?=Stripe rejected)/, '') ?? 'opened')
       const optedOut = await payments.checkout('order-1', { customer, stripe: { ...params, ...NOT_MANAGED } })
       expect(optedOut).toMatchObject({ status: 'requires-action' })

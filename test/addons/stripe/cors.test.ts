@@ -14,6 +14,7 @@ test.each([PAGE, 'capacitor://localhost'])(
   'responds to a CORS preflight from the allowed origin %s',
   async (origin) => {
     const shop = openShop({ backend: { allowedOrigins: ['http://localhost:5173', origin] } })
+
     const response = await shop.ask('charges', preflight(origin))
     expect(response.status).toBe(204)
     expect(Object.fromEntries(response.headers)).toMatchObject({

@@ -37,19 +37,24 @@ test('retries onFailed for a debit that fails days later, and leaves the order p
   }
   const shop = openShop({ backend: { onFailed } })
   shop.payments.start()
+
   expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+
   await advanceTime(3 * DAY_MS)
   shop.stripe.settle(lastIntent(shop), 'failed')
   expect(failed).toEqual([])
+
   await advanceTime(DAY_MS)
   expect(failed).toEqual(['order-991: payment_method_provider_decline'])
   expect(shop.errors).toHaveLength(2)
   // A second failed debit runs onFailed again. Finally a card pays.
   expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+
   shop.stripe.settle(lastIntent(shop), 'failed')
   await advanceTime(DAY_MS)
   expect(failed).toHaveLength(2)
   expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
+
   await advanceTime(DAY_MS)
   expect([failed.length, shop.told]).toEqual([2, ['order-991']])
   await shop.payments.close()
@@ -58,7 +63,9 @@ test('retries onFailed for a debit that fails days later, and leaves the order p
 test('runs onFailed once when a failed debit is canceled before the next poll', async () => {
   const shop = openShop()
   shop.payments.start()
+
   expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+
   shop.stripe.settle(lastIntent(shop), 'failed')
   shop.stripe.cancel(lastIntent(shop))
   await advanceTime(3_600_000)
@@ -80,12 +87,15 @@ test(
     }
     const shop = openShop({ backend: { onFailed } })
     shop.payments.start()
+
     expect(await press(shop, debit)).toMatchObject({ status: 'accepted' })
+
     shop.stripe.settle(lastIntent(shop), 'failed')
     const found = shop.payments.find('order-991')
     await advanceTime(1000)
     expect(failed).toEqual(['order-991'])
     expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+
     await settled(found)
     await advanceTime(DAY_MS)
     expect(failed).toEqual(['order-991'])
@@ -111,11 +121,13 @@ test('runs onPaid only after a running onFailed has finished', async () => {
     heard.push('failed')
   }
   const shop = openShop({ backend: { onFailed, onPaid: () => void heard.push('paid') } })
+
   await press(shop, debit)
   shop.stripe.settle(lastIntent(shop), 'failed')
   await settled(shop.payments.find('order-991'))
   expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
   expect(heard).toEqual([])
+
   answer()
   await advanceTime(1000)
   expect(heard).toEqual(['failed', 'paid'])

@@ -29,6 +29,7 @@ test('completes a free order without a card or a request to Stripe, and runs onP
   const shop = openShop({ backend: { onPaid: (_, payment) => void paid.push(payment) } })
   const today = { ...free, createdAt: new Date() }
   shop.orders.set('order-991', today)
+
   const outcomes = await settled(Promise.all([1, 2].map(async () => await shop.newPage().charge(free, order))))
   for (const outcome of outcomes) expect(outcome).toMatchObject({ status: 'succeeded', receipt: free })
   expect(await settled(shop.newBackend().charge('order-991', today))).toMatchObject({ status: 'paid' })
@@ -60,9 +61,11 @@ test.each([false, true])(
   async (isLost) => {
     const shop = openShop()
     const sayYes = await openCheck(shop)
+
     await advanceTime(120_000)
     if (isLost) shop.payments = shop.newBackend({ journal: memoryJournal() })
     expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: free })
+
     sayYes()
     expect(shop.stripe.ledger.charges).toEqual([])
     expect(shop.told).toEqual(['order-991'])
@@ -73,8 +76,10 @@ test('completes a free order only after canceling its PaymentIntent, and reports
   const shop = openShop()
   const sayYes = await openCheck(shop)
   shop.stripe.faults.add(loseRequest({ kind: 'cancel' }))
+
   expect(await takeFree(shop)).toMatchObject({ status: 'unknown' })
   expect(shop.told).toEqual([])
+
   sayYes()
   expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: chairs })
   expect(shop.told).toEqual(['order-991'])

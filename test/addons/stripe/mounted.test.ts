@@ -117,6 +117,7 @@ describe('when the framework has already read the body', () => {
   }
   test.each(Object.entries(readers))('%s: logs how to fix the middleware order', async (_, mount) => {
     const shop = openShop()
+
     const answer = await (await mount(shop.payments))('https://shop.example/billing/charges', pay(shop))
     expect(answer.status).toBe(500)
     expect(await answer.json()).toEqual({
@@ -129,6 +130,7 @@ describe('when the framework has already read the body', () => {
 
   test('takes a clone of a webhook on the application’s own route', async () => {
     const shop = openShop()
+
     await shop.payments.handle(new Request('https://shop.example/billing/charges', pay(shop)))
     const { headers, body } = await shop.stripe.webhook(shop.stripe.events[0]!)
     const init = { method: 'POST', headers, body: await new Response(body).text() }
@@ -169,9 +171,11 @@ test('passes the framework’s request to order(), so that it can check the sess
     if (request.headers.cookie === 'session=1') Object.assign(request, { user: 'anna' })
     next()
   }
+
   const mounted = await listen(express().use(logIn).use('/billing', shop.payments.handleNode))
   const init = pay(shop)
   expect((await mounted('https://shop.example/billing/charges', init)).status).toBe(404)
+
   const headers = { ...(init.headers as Record<string, string>), cookie: 'session=1' }
   expect((await mounted('https://shop.example/billing/charges', { ...init, headers })).status).toBe(200)
 })
@@ -180,6 +184,7 @@ test.each(casesOfRun(['that says how long it is', 'in chunks']))(
   'rejects a 10 MB body %s, and serves the next request',
   async (how) => {
     const shop = openShop()
+
     const mounted = await listen(shop.payments.handleNode)
     const bytes = new Uint8Array(10_000_000)
     const inChunks = { duplex: 'half', body: new Blob([bytes]).stream() }
@@ -195,6 +200,7 @@ test('keeps the connection usable when it responds before reading the body', asy
   const server = createServer((request, response) => {
     void answerNode(request, response, async () => await Promise.resolve(new Response('no', { status: 401 })))
   }).listen(0, '127.0.0.1')
+
   await once(server, 'listening')
   const { port } = server.address() as AddressInfo
   const agent = new Agent({ keepAlive: true, maxSockets: 1 })
@@ -206,6 +212,7 @@ test('keeps the connection usable when it responds before reading the body', asy
     return answer.statusCode
   }
   expect([await ask(200_000), await ask(2), await ask(3_000_000), await ask(2)]).toEqual([401, 401, 401, 401])
+
   agent.destroy()
   server.close()
 })

@@ -109,12 +109,14 @@ describe('runs onPaid once when support records a payment before the backend see
     const shop = openShop()
     const answer = await opened(shop)
     shop.payments.start()
+
     await advanceTime(1000)
     answer('yes')
     await ways['the current release'](shop)
     await advanceTime(5 * 60_000)
     expect(shop.told).toEqual(['order-991'])
     expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'paid' })
+
     await advanceTime(DAY_MS)
     expect(shop.told).toEqual(['order-991'])
     await shop.payments.close()
@@ -145,7 +147,9 @@ describe('a saved card that Stripe rejects with 400', () => {
     }) as typeof globalThis.fetch
     const payments = shop.newBackend({ fetch })
     const rent = { ...chairs, customer: 'cus_1', paymentMethod: shop.stripe.saveCard('pm_card_visa', 'cus_1') }
+
     expect(await settled(payments.charge('rent-7', rent))).toMatchObject({ status: 'declined' })
+
     payments.start()
     await advanceTime(DAY_MS)
     refuses = false
@@ -165,6 +169,7 @@ describe('a saved card that Stripe rejects with 400', () => {
         ? await shop.stripe.fetch(url, init)
         : await new Promise(() => {})) as typeof fetch
     void shop.newBackend({ fetch: dead }).charge('rent-7', rent)
+
     await advanceTime(1000)
     const refusing = (async (url: string, init: RequestInit) =>
       url.endsWith('/confirm')
@@ -197,11 +202,14 @@ describe('after the journal is lost', () => {
     'finds a days-old payment at Stripe (%o)',
     async (more) => {
       const shop = openShop()
+
       expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+
       await advanceTime(3 * DAY_MS)
       anew(shop)
       shop.orders.set('order-991', { ...chairs, ...more })
       expect(await (await settled(shop.ask('charges/order-991'))).json()).toMatchObject({ status: 'succeeded' })
+
       anew(shop)
       expect(await press(shop)).toMatchObject({ status: 'succeeded' })
       expect(shop.stripe.ledger.charges).toHaveLength(1)
@@ -211,7 +219,9 @@ describe('after the journal is lost', () => {
   test('lists intents by date to find a days-old payment where search is unavailable', async () => {
     const shop = openShop({ stripe: { hasSearch: false } })
     const createdAt = new Date()
+
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+
     await advanceTime(3 * DAY_MS)
     anew(shop)
     shop.orders.set('order-991', { ...chairs, createdAt })
@@ -221,7 +231,9 @@ describe('after the journal is lost', () => {
 
   test('neither reports "not paid" nor charges while Stripe is unreachable', async () => {
     const shop = openShop()
+
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+
     await advanceTime(3 * DAY_MS)
     anew(shop)
     shop.stripe.faults.add(loseRequest({ kind: 'search' }))
@@ -233,7 +245,9 @@ describe('after the journal is lost', () => {
 
   test('a webhook restores an order whose debit was processing', async () => {
     const shop = openShop()
+
     expect(await press(shop, 'pm_sepaDebit_successDelayed_de')).toMatchObject({ status: 'accepted' })
+
     anew(shop)
     await advanceTime(3 * DAY_MS)
     shop.stripe.settle(String(shop.stripe.events.at(-1)?.data.object['id']), 'succeeded')
@@ -262,7 +276,9 @@ describe('a reused order ID', () => {
   ])('%s: returns other-payment and charges nothing', async (_name, next) => {
     const shop = openShop()
     shop.orders.set('order-991', { ...chairs, customer: 'cus_1' })
+
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+
     shop.orders.set('order-991', next)
     expect(await press(shop, 'pm_card_visa', next.amount)).toMatchObject({
       status: 'rejected',
@@ -286,11 +302,13 @@ test('an order that never reached Stripe expires, and can be paid later', async 
   const down = loseRequest()
   shop.stripe.faults.add(down)
   const pressed = press(shop)
+
   await advanceTime(30_000)
   shop.stripe.faults.remove(down)
   await shop.payments.close()
   await pressed
   expect((await entryOf(shop))?.state).toBe('pending')
+
   shop.payments = shop.newBackend()
   await advanceTime(3 * HOUR_MS)
   shop.payments.start()
@@ -311,7 +329,9 @@ test('an order that support canceled before it reached Stripe can be paid later'
 
 test('reports success when a retry after a decline reaches a backend with a different returnUrl', async () => {
   const shop = openShop({ stripe: { latencyMs: 4000 } })
+
   expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+
   let isFirst = true
   const other = shop.newBackend({ returnUrl: 'https://shop.example/other' })
   const fetch = (async (url: string, init: RequestInit) => {
@@ -333,12 +353,15 @@ test('charges the new card, not the unsent one, when a closed page is reopened w
   const isDown = (async () => await Promise.reject(new TypeError('fetch failed'))) as typeof fetch
   const closed = shop.newPage({ journal, fetch: isDown })
   const pressed = closed.charge({ ...chairs, paymentMethod: token }, order)
+
   await advanceTime(1000)
   await Promise.all([settled(closed.close()), pressed.catch(() => {})])
   const page = shop.newPage({ journal })
   expect(await page.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown' })
+
   const paymentMethod = shop.stripe.token('pm_card_mastercard')
   expect(await settled(page.charge({ ...chairs, paymentMethod }, order))).toMatchObject({ status: 'succeeded' })
+
   await settled(page.resume())
   const confirms = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm')
   expect(confirms.map(({ body }) => new URLSearchParams(body).get('confirmation_token'))).toEqual([paymentMethod])
@@ -355,7 +378,9 @@ test('reports unknown while the first card may have paid and the second is rate-
   const page = shop.newPage({ fetch })
   const pay = async (card: string): Promise<Outcome> =>
     await settled(page.charge({ ...chairs, paymentMethod: shop.stripe.token(card) }, { ...order, deadlineMs: 5000 }))
+
   expect(await pay('pm_card_visa')).toMatchObject({ status: 'unknown' })
+
   isDown = true
   expect(await pay('pm_card_mastercard')).toMatchObject({ status: 'unknown' })
   expect(await page.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown' })
@@ -385,10 +410,13 @@ test(
     const page = shop.newPage()
     const pay = async (operationId: string): Promise<Outcome> =>
       await page.charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, { operationId })
+
     const outcomes = await settled(Promise.all(ids.map(pay)))
     expect(new Set(outcomes.map(({ status }) => status))).toEqual(new Set(['succeeded']))
+
     await advanceTime(10 * 60_000)
     expect(most).toBe(4)
+
     isDown = false
     await advanceTime(10 * 60_000)
     expect(told.toSorted()).toEqual(ids)
@@ -403,7 +431,9 @@ test('retries onPaid within seconds after a deadlock', async () => {
     if (calls.length < 3) throw Object.assign(new Error('deadlock detected'), { code: '40P01' })
   }
   const shop = openShop({ backend: { onPaid } })
+
   expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+
   await advanceTime(10_000)
   expect(calls).toHaveLength(3)
   expect(shop.errors).toEqual([])
@@ -459,7 +489,9 @@ test('omits setup_future_usage when it charges a saved card off-session', async 
   const shop = openShop()
   const saving = { ...chairs, customer: 'cus_1', stripe: { setup_future_usage: 'off_session' } }
   shop.orders.set('order-991', saving)
+
   expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+
   const paymentMethod = shop.stripe.saveCard('pm_card_visa', 'cus_1')
   for (const id of ['order-991', 'rent-7'])
     expect(await settled(shop.payments.charge(id, { ...saving, paymentMethod }))).toMatchObject({ status: 'paid' })
@@ -472,10 +504,12 @@ test('fails fast on an expired secret key, and reports the error once a minute',
   const fetch = (async () => await Promise.resolve(new Response('{}', { status: 401 }))) as typeof globalThis.fetch
   shop.payments = shop.newBackend({ fetch })
   const beganAtMs = Date.now()
+
   for (let times = 0; times < 3; times += 1)
     expect(await press(shop)).toMatchObject({ status: 'rejected', rejection: { code: 'not-possible' } })
   expect(Date.now() - beganAtMs).toBeLessThan(5000)
   expect(shop.errors).toHaveLength(1)
+
   await advanceTime(60_000)
   await press(shop)
   expect(shop.errors).toHaveLength(2)
@@ -493,6 +527,7 @@ test('finds the status of an order whose ID a proxy has URL-decoded', async () =
 
 test('returns unknown at once and reports one error if the secret key expires mid-payment', async () => {
   const shop = openShop()
+
   await opened(shop)
   await advanceTime(120_000)
   shop.stripe.faults.add(status(401))
@@ -500,6 +535,7 @@ test('returns unknown at once and reports one error if the secret key expires mi
   expect(await press(shop)).toMatchObject({ status: 'unknown' })
   expect(Date.now() - beganAtMs).toBeLessThan(5000)
   expect((await shop.payments.handle(await shop.stripe.webhook(shop.stripe.events[0]!))).status).toBe(500)
+
   await settled(shop.payments.resume())
   expect(shop.errors.map(String)).toEqual([expect.stringContaining('secretKey')])
 })
@@ -508,15 +544,19 @@ test('without start(), a webhook gets 503 while onPaid fails, and resume() rerun
   const shop = openShop()
   const mended = shop.payments
   shop.payments = shop.newBackend({ onPaid: () => Promise.reject(new Error('The mail server is down.')) })
+
   expect(await press(shop)).toMatchObject({ status: 'succeeded' })
+
   const hear = async (): Promise<number> =>
     (await shop.payments.handle(await shop.stripe.webhook(shop.stripe.events.at(-1)!))).status
   expect(await hear()).toBe(503)
+
   vi.stubEnv('NEXT_PHASE', 'phase-production-build')
   const building = shop.newBackend({ webhookSecret: '' })
   vi.unstubAllEnvs()
   await settled(building.resume())
   expect(shop.told).toEqual([])
+
   await settled(mended.resume())
   expect(shop.told).toEqual(['order-991'])
   expect(await hear()).toBe(200)
@@ -525,6 +565,7 @@ test('without start(), a webhook gets 503 while onPaid fails, and resume() rerun
 test('a payment takes two Stripe requests, one journal read and four journal writes', async () => {
   const shop = openShop()
   shop.orders.set('order-991', { ...chairs, createdAt: new Date() })
+
   // The first use of a scope records its callbacks.
   await settled(shop.payments.charge('gift', { amount: 0, currency: 'eur', createdAt: new Date() }))
   const spies = (['history', 'get', 'insert', 'replace'] as const).map((name) => vi.spyOn(shop.journal, name))

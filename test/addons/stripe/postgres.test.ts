@@ -44,7 +44,9 @@ test('commits the writes of onPaid once, in the transaction that completes the o
   const press = async (): Promise<unknown[]> =>
     await Promise.all(backends.map(async (backend, index) => await (await backend.handle(charge(index))).json()))
   const paid = { status: 'succeeded', amount: 5000 }
+
   expect(await press()).toMatchObject([paid, paid, paid, paid])
+
   for (const backend of backends) backend.start()
   await expect.poll(async () => (await pool.query('SELECT id FROM parcels')).rows).toEqual([{ id: 'order-991' }])
   expect(await press()).toMatchObject([paid, paid, paid, paid])
@@ -66,9 +68,11 @@ test('three backends create one refund, and onRefundFailed commits once', async 
     },
   })
   const backends = [1, 2, 3].map(() => shop.newBackend({ journal: postgresJournal({ pool, allowFsyncOff: true }) }))
+
   await backends[0]?.charge('order-7', { ...chairs, paymentMethod: 'pm_card_visa' })
   await Promise.all(backends.map((one) => one.refund('order-7', { id: 'return-7', amount: 500 })))
   expect(shop.stripe.ledger.refunds).toHaveLength(1)
+
   shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')
   for (let round = 0; round < 2; round += 1) await Promise.all(backends.map((one) => one.resume()))
   expect((await pool.query('SELECT id FROM debts')).rows).toEqual([{ id: 'return-7' }])

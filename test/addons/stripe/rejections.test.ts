@@ -180,6 +180,7 @@ test.each([5, 600])(
   'a page that waits out an expired secret key pays with its first card, if the key is fixed after %i s',
   async (seconds) => {
     const shop = openShop()
+
     await postCharge(shop, DECLINED)
     shop.stripe.faults.add(stripeError(401, { code: 'api_key_expired' }))
     const paymentMethod = shop.stripe.token(VISA)

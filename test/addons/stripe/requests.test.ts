@@ -81,10 +81,12 @@ describe('rejects a request with a clear error and charges nothing', () => {
     ['for the state of an order by POST', 'charges/order-991', { method: 'POST' }, 405, 'wrong-method'],
   ])('%s', async (_, path, init, expected, code) => {
     const shop = openShop()
+
     const response = await shop.ask(path, init)
     expect(response.status).toBe(expected)
     expect(await response.json()).toMatchObject({ error: { code, message: expect.any(String) as string } })
     expect(shop.stripe.ledger.requests).toHaveLength(0)
+
     // Anyone can request an unknown order, so that is not logged. The other cases are mistakes, logged without the request's content.
     const logged =
       code === 'unknown-order' ? [] : [expect.stringContaining(`was answered with ${expected} (${code}): `)]
@@ -95,6 +97,7 @@ describe('rejects a request with a clear error and charges nothing', () => {
 
 test('reports a wrong webhook secret in the response and to onError', async () => {
   const shop = openShop()
+
   await shop.ask('charges', { method: 'POST', headers: json, body: charge })
   shop.payments = shop.newBackend({ webhookSecret: 'whsec_other' })
   const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
@@ -107,11 +110,14 @@ test('reports a wrong webhook secret in the response and to onError', async () =
 
 test('names clock skew as the cause of a rejected webhook, whichever secret signed it', async () => {
   const shop = openShop({ backend: { webhookSecret: ['whsec_connect', 'whsec_test'] } })
+
   await shop.ask('charges', { method: 'POST', headers: json, body: charge })
   const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
   expect((await shop.payments.handle(cloneAndKeep(webhook))).status).toBe(200)
+
   const clock = vi.spyOn(Date, 'now').mockReturnValue(Date.now() + 7 * 60_000)
   expect((await shop.payments.handle(webhook)).status).toBe(400)
+
   clock.mockRestore()
   expect(String(shop.errors)).toMatch(/signature-too-old.*machine's clock is 7 minutes ahead/)
 })
@@ -135,10 +141,12 @@ test('reports a rejected create to onError, and allows another attempt', async (
   const shop = openShop()
   shop.orders.set('order-991', { ...chairs, amount: 10, minAmount: 1 })
   const small = JSON.stringify({ ...order, ...chairs, amount: 10, paymentMethod: 'pm_card_visa' })
+
   const refused = await shop.ask('charges', { method: 'POST', headers: json, body: small })
   expect(refused.status).toBe(422)
   expect(await refused.json()).toMatchObject({ error: { code: 'not-possible' } })
   expect(String(shop.errors[0])).toMatch(/amount_too_small/)
+
   shop.orders.set('order-991', chairs)
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
   expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 5000 }])
@@ -158,12 +166,15 @@ test.each<[string, object]>([
 test('sends nothing without a secret key or during a build, and reports the missing key on the first request', async () => {
   const missing = openShop({ backend: { secretKey: '' } })
   missing.payments.start()
+
   expect((await missing.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
   expect(String(missing.errors[0])).toContain('The secretKey is missing')
+
   vi.stubEnv('NEXT_PHASE', 'phase-production-build')
   const building = openShop()
   building.payments.start()
   expect((await building.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
+
   vi.unstubAllEnvs()
   expect([missing, building].flatMap(({ stripe }) => stripe.ledger.requests)).toEqual([])
 })
@@ -209,9 +220,11 @@ test.each<[string, unknown]>([
   const shop = openShop()
   const wrong = { ...chairs, stripe: { metadata: { placed: placed as string } } }
   shop.orders.set('order-991', wrong)
+
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(422)
   expect(String(shop.errors[0])).toContain('order.stripe.metadata.placed ')
   expect(String(shop.errors[0])).toContain(kind)
+
   const byWorker = shop.payments.charge('rent-7', { ...wrong, customer: 'cus_1', paymentMethod: 'pm_card_visa' })
   await expect(byWorker).rejects.toMatchObject({ field: 'order.stripe.metadata.placed' })
   expect(shop.stripe.ledger.requests.filter(({ method }) => method === 'POST')).toEqual([])
@@ -224,7 +237,9 @@ test('serializes a Date in metadata the same way for Stripe and all other writes
     ...chairs,
     stripe: { metadata: { placed: placed as unknown as string } },
   })
+
   expect((await shop.ask('charges', { method: 'POST', headers: json, body: charge })).status).toBe(200)
+
   const { billing, fakeApi } = setUp()
   const metadata = { placed }
   await billing.charge({ ...coffee, metadata }, order)
@@ -239,11 +254,13 @@ test('serializes a Date in metadata the same way for Stripe and all other writes
 
 test('trims a trailing line break from secrets, and rejects one in the middle', async () => {
   const shop = openShop({ backend: { secretKey: 'sk_test_1\n', webhookSecret: '\uFEFFwhsec_test\r\n' } })
+
   await shop.ask('charges', { method: 'POST', headers: json, body: charge })
   const webhook = await shop.stripe.webhook(shop.stripe.events[0]!)
   const response = await shop.ask('webhook', { method: 'POST', headers: webhook.headers, body: await webhook.text() })
   expect(response.status).toBe(200)
   expect(shop.stripe.ledger.charges).toHaveLength(1)
+
   const wrong = (): unknown => shop.newBackend({ webhookSecret: 'whsec_te\nst' })
   expect(wrong).toThrow('webhookSecret contains a line break or another control character.')
 })
@@ -273,6 +290,7 @@ test('suggests handleNode() when handle() is given an Express request', async ()
 test('reports a secret key from a different Stripe account, and creates no second PaymentIntent', async () => {
   const shop = openShop()
   const declined = charge.replace('pm_card_visa', 'pm_card_chargeDeclined')
+
   await shop.ask('charges', { method: 'POST', headers: json, body: declined })
   const other = openShop()
   shop.payments = shop.newBackend({ fetch: other.stripe.fetch })
@@ -338,6 +356,7 @@ test.each([
   const shop = openShop()
   const card = { paymentMethod: 'pm_card_visa' }
   shop.orders.set('order-991', small)
+
   expect(await shop.payments.charge('order-991', { ...small, ...card })).toEqual({
     status: 'refused',
     code: 'not-possible',
@@ -347,6 +366,7 @@ test.each([
   })
   expect(shop.errors.map(String)).toEqual([expect.stringContaining(rule), expect.stringContaining(rule)])
   expect(shop.stripe.ledger.requests.filter(({ method }) => method === 'POST')).toEqual([])
+
   await shop.payments.charge('order-991', { ...chairs, ...card })
   expect(await shop.payments.charge('order-991', { ...small, ...card })).toMatchObject({ status: 'paid' })
 })

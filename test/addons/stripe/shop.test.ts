@@ -37,6 +37,7 @@ describe('nextOrderId', () => {
 
   test('gets past a canceled order, also after the next one is paid', async () => {
     const { shop, stripe, buy } = setUp()
+
     await settled(shop.payments.cancel('pack:ada:1'))
     for (const _pack of [1, 2]) {
       const id = await settled(shop.payments.nextOrderId('pack:ada', { used: shop.told }))
@@ -50,6 +51,7 @@ describe('nextOrderId', () => {
   test('gets past a canceled order whose cancellation a restore has lost', async () => {
     const { shop, stripe, checkout, buy } = setUp()
     const since = new Date()
+
     await checkout('pack:ada:1')
     await settled(shop.payments.cancel('pack:ada:1'))
     await buy('pack:ada:2')
@@ -81,10 +83,12 @@ describe('nextOrderId', () => {
 describe('describeAnswer', () => {
   test('keeps a customer who has paid waiting while Stripe is down', async () => {
     const { shop, stripe, buy } = setUp()
+
     await buy('pack:ada:1')
     stripe.faults.add(status(503))
     const waiting = describeAnswer(await settled(shop.payments.find('pack:ada:1')))
     expect(waiting).toEqual({ message: expect.stringContaining("don't pay again"), pollAfterMs: 3000 })
+
     stripe.faults.clear()
     const paid = describeAnswer(await settled(shop.payments.find('pack:ada:1')))
     expect(paid).toEqual({ message: expect.stringContaining('Thank you!'), pollAfterMs: undefined })
@@ -93,13 +97,18 @@ describe('describeAnswer', () => {
   test('polls exactly while the order can change by itself', async () => {
     const { shop, stripe, checkout, buy } = setUp()
     const polls = async () => describeAnswer(await settled(shop.payments.find('pack:ada:1'))).pollAfterMs !== undefined
+
     expect(await polls()).toBe(false)
+
     await checkout('pack:ada:1')
     expect(await polls()).toBe(true)
+
     const debit = await buy('pack:ada:1', DEBIT)
     expect(await polls()).toBe(true)
+
     stripe.settle(debit?.intent?.id ?? '', 'failed')
     expect(await polls()).toBe(false)
+
     await settled(shop.payments.cancel('pack:ada:1'))
     expect(describeAnswer(await settled(shop.payments.find('pack:ada:1'))).message).toContain('canceled')
   })
@@ -110,6 +119,7 @@ describe('start({ replace: true })', () => {
     const { shop, buy } = setUp()
     const calls: number[] = []
     const versions: StripePayments[] = []
+
     for (const version of [1, 2, 3]) {
       versions.push(shop.newBackend({ onPaid: () => void calls.push(version) }))
       versions.at(-1)?.start({ replace: true })
@@ -145,6 +155,7 @@ describe('a worker without `order`', () => {
       onError: (error) => void errors.push(error),
     })
     const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
+
     await settled(payments.charge('rent-1', { ...chairs, customer: 'cus_1', paymentMethod }))
     expect(paid).toMatchObject([chairs])
     expect((await payments.handle(new Request('https://shop.example/billing/charges/rent-1'))).status).toBe(404)
@@ -164,6 +175,7 @@ describe('a worker without `order`', () => {
       checkout: true,
       onPaid: (_id, { checkout }) => expectTypeOf(checkout).toEqualTypeOf<PaidSession>(),
     })
+
     await Promise.all([worker.close(), shop.close()])
   })
 })

@@ -18,6 +18,7 @@ test('cancels an order over HTTP, although the request has an empty body', async
     order: () => order,
   })
   const paymentMethod = stripe.saveCard('pm_card_visa_chargeDeclined', 'cus_1')
+
   expect(await payments.charge('order-991', { ...order, paymentMethod })).toMatchObject({ status: 'declined' })
   expect(await payments.cancel('order-991')).toBe('canceled')
   expect(stripe.events.at(-1)?.type).toBe('payment_intent.canceled')

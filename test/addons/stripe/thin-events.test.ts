@@ -37,10 +37,13 @@ test.each([undefined, 'acct_seller'])('reports the dispute of a thin event once 
 
 test('follows a debit and its refund through thin events', async () => {
   const { shop, stripe, reversals, getLastEvent, deliver } = setUp()
+
   expect(await postCharge(shop, DEBIT)).toBe('processing')
+
   const { id } = stripe.settle(String(getLastEvent().data.object['id']))
   expect(await deliver()).toBe(200)
   expect(shop.told).toEqual([ID])
+
   stripe.refund(id, 700)
   expect(await deliver()).toBe(200)
   expect(reversals).toMatchObject([{ kind: 'refund', amount: 700 }])

@@ -49,6 +49,7 @@ test.each<[string, UsageParams, Omit<Stripe.Billing.MeterEventCreateParams, 'eve
   ],
 ])('sends %s exactly like the Stripe SDK', async (_, params, official) => {
   const { stripe, billing } = setUp()
+
   await settled(billing.recordUsage(params, job))
   const idempotencyKey = stripe.ledger.requests[0]?.key ?? ''
   const client = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stripe.fetch) })
@@ -76,6 +77,7 @@ describe('retries of a meter event', () => {
   ])('counts the event once after %s', async (what, faults) => {
     const { stripe, billing } = setUp(faults)
     const outcome = billing.recordUsage(used, job)
+
     if (what.includes('forgot')) {
       while (stripe.ledger.usage.length === 0) await advanceTime(1)
       stripe.forgetKeys()
@@ -91,6 +93,7 @@ describe('retries of a meter event', () => {
   test('counts each background event once after a 429', async () => {
     const { stripe, billing } = setUp([status(429, { times: 1 })])
     billing.start()
+
     const queued = await settled(
       Promise.all(
         Array.from({ length: 50 }, (_, index) =>
@@ -99,6 +102,7 @@ describe('retries of a meter event', () => {
       ),
     )
     expect(queued[0]).toMatchObject({ status: 'queued' })
+
     await advanceTime(120_000)
     expect(stripe.ledger.usage).toHaveLength(50)
     await settled(billing.close())
@@ -122,6 +126,7 @@ describe('age limits of a meter event', () => {
 
   test('stops retrying after a day, because Stripe would count the event again', async () => {
     const { stripe, billing } = setUp([loseResponse({})])
+
     await settled(billing.recordUsage(used, job))
     stripe.faults.clear()
     await advanceTime(DAY_MS)
@@ -152,6 +157,7 @@ describe('a 500 that Stripe cached under the Idempotency-Key', () => {
 
   test('does not extend the retry window when the Idempotency-Key changes', async () => {
     const { stripe, billing } = setUp([savedFailure(500, { afterEffect: true, times: 1 }), savedFailure(500)])
+
     for (const hours of [20, 5]) {
       await settled(billing.recordUsage(used, job))
       await advanceTime(hours * 3_600_000)
@@ -175,12 +181,14 @@ test('cancels usage as too-late once usefulUntil has passed', async () => {
   const usefulUntil = ({ customer, occurredAt }: { customer: string; occurredAt: Date }): Date =>
     new Date(occurredAt.getTime() + (customer === 'cus_1' ? DAY_MS : 3 * DAY_MS))
   const { stripe, billing } = setUp([status(401)], { dialect: stripeUsage({ usefulUntil }) })
+
   for (const customer of ['cus_1', 'cus_2'])
     await settled(billing.recordUsage({ ...used, customer }, { operationId: customer }))
   await advanceTime(DAY_MS / 2)
   stripe.faults.clear()
   const late = { ...used, occurredAt: new Date(Date.now() - 2 * DAY_MS) }
   expect(await settled(billing.recordUsage(late, job))).toMatchObject({ status: 'canceled', by: 'too-late' })
+
   await advanceTime(DAY_MS)
   await settled(billing.resume())
   expect(stripe.ledger.usage).toMatchObject([{ customer: 'cus_2' }])
@@ -201,6 +209,7 @@ test.each(['at once', 'in turn'])(
     const { stripe, billing } = setUp()
     const hours = meter(billing, 'hours', { customer: 'cus_1' })
     const ends: Promise<string>[] = []
+
     for (const quantity of ['0.333333333333333', 7, '0.30000000000000004', 1]) {
       ends.push(
         hours.add(quantity).then(
@@ -219,10 +228,13 @@ test.each(['at once', 'in turn'])(
 test('retryRejected() puts the new key in both the header and the body', async () => {
   const { stripe, billing } = setUp()
   const early = { ...used, occurredAt: new Date(Date.now() + 600_000) }
+
   expect(await settled(billing.recordUsage(early, job))).toMatchObject({ status: 'rejected' })
+
   await advanceTime(600_000)
   const again = retryRejected(billing, { kind: 'usage', subject: 'exports', ...job })
   expect(await settled(again)).toMatchObject({ status: 'succeeded' })
+
   const [first, second] = stripe.ledger.requests
   expect(second?.key).not.toBe(first?.key)
   expect(new URLSearchParams(second?.body).getAll('identifier')).toEqual([second?.key])

@@ -84,8 +84,10 @@ describe('a form', () => {
 
   test('is one request without the word "hosted", is the same on every device, and ships once paid', async () => {
     const { ask, click, parcels, provider } = openFormShop()
+
     expect([await click(), await click(5000, 'EUR'), await ask()]).toEqual([linkTo(1), linkTo(1), linkTo(1)])
     expect(provider.posts.map((body) => JSON.parse(body))).toEqual([{ amount: 5000, currency: 'eur', order: ORDER }])
+
     provider.set(1, 'paid')
     await advanceTime(3000)
     expect([await ask(), await click(4000)]).toEqual(['200 succeeded 5000', '200 succeeded 5000'])
@@ -143,6 +145,7 @@ describe.each([{ key: 'none' }, { key: { header: 'Idempotency-Key' } }] as const
     ])('ends after %s (%#), and the next click gets a form', async (cause, fault) => {
       const { ask, click, listAlerts, pay, provider, readLog } = openFormShop({ dialect: formDialect(options) })
       provider.nextPosts.push(fault)
+
       if ((await click()) === CHECKING) await advanceTime(MINUTE_MS)
       expect([await pay('hosted', { key: 'click-1' }), await ask()]).toEqual([NOT_POSSIBLE, UNPAID])
       expect(await listAlerts()).toEqual([`rejected ${cause}`])
@@ -172,6 +175,7 @@ describe('only a stored form is handed out', () => {
         entry.state === 'accepted' ? Promise.reject(new Error('disk full')) : journal.replace(entry),
     }
     const { click, provider } = openFormShop({ journal: failing })
+
     expect(await click()).toBe(CHECKING)
     expect(provider.forms).toHaveLength(1)
   })
@@ -183,6 +187,7 @@ describe('only a stored form is handed out', () => {
     const other = openFormShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
     provider.nextPosts.push((forward) => new Promise((resolve) => setTimeout(() => resolve(forward()), 5000)))
     const late = summarize(frozen.routes.handle(createTry('hosted', { key: 'first' })))
+
     await advanceTime(1000)
     expect(await other.click()).toBe(linkTo(1))
     expect(await settled(late)).toBe(linkTo(1))
@@ -209,6 +214,7 @@ describe('a request for a form that is still in flight', () => {
     const paid = Response.json({ id: 'form-0', status: 'paid' })
     provider.nextPosts.push(() => new Promise((resolve) => setTimeout(resolve, 5000, paid)))
     void routes.handle(createTry('hosted'))
+
     await advanceTime(1000)
     await other.ask()
     await advanceTime(5000)
@@ -246,6 +252,7 @@ describe('a changed cart', () => {
 
   test('asks the provider once in 3 s, however many pages poll', async () => {
     const { click, order, provider, routes } = openFormShop()
+
     await click()
     order.amount = 4000
     provider.onGet = (forward) => new Promise((resolve) => setTimeout(() => resolve(forward()), 200))
@@ -257,11 +264,13 @@ describe('a changed cart', () => {
 
   test('waits while any open form gives no answer, but its present form does not', async () => {
     const { ask, click, provider } = openFormShop()
+
     await click(5000)
     await click(4000)
     provider.onGet = (forward, id) => (id === 'form-1' ? respondWith(500)(forward) : forward())
     await advanceTime(3000)
     expect([await click(3000), await ask(), await click(4000)]).toEqual([CHECKING, CHECKING, linkTo(2)])
+
     provider.onGet = undefined
     await advanceTime(3000)
     expect(await click(3000)).toBe(linkTo(3))
@@ -294,11 +303,13 @@ describe('a changed cart', () => {
     const { billing, click, provider, routes } = openFormShop({
       onSettled: { charge: ({ revision, status }) => void handled.push(`${revision} ${status}`) },
     })
+
     for (const amount of [5000, 4000, 3000]) await click(amount)
     provider.set(1, 'expired')
     provider.set(3, 'expired')
     expect(await settled(routes.refresh(ORDER))).toMatchObject({ status: 'accepted', revision: 2 })
     expect(await billing.find(ref)).toMatchObject({ status: 'accepted', revision: 2 })
+
     provider.set(2, 'paid')
     await settled(billing.resume())
     await settled(routes.refresh(ORDER))
@@ -316,6 +327,7 @@ describe('a second payment', () => {
     'is found by %s after form %i, reaches the handler, and raises paid-twice',
     async (how, first, second) => {
       const { ask, billing, click, listAlerts, parcels, provider, routes } = openFormShop()
+
       await click(5000)
       await click(4000)
       provider.set(first, 'paid')
@@ -326,6 +338,7 @@ describe('a second payment', () => {
       const asked = provider.gets.length
       await ask()
       expect(provider.gets).toHaveLength(asked)
+
       await settled<unknown>(how === 'refresh' ? routes.refresh(ORDER) : billing.resume())
       expect(parcels).toEqual([`form-${first}`, `form-${second}`])
       expect(await listAlerts()).toEqual(['paid-twice form-1, form-2'])
@@ -342,6 +355,7 @@ describe('a second payment', () => {
         },
       },
     })
+
     await click(5000)
     await click(4000)
     provider.set(1, 'paid')
@@ -417,9 +431,11 @@ describe('an old form', () => {
     'can still be paid after a $source has said that it failed',
     async (source) => {
       const { ask, billing, click, listAlerts, parcels, provider, routes } = openFormShop()
+
       await click()
       await settled(recordEvidence(billing, ref, { ...source, found: 'not-applied' }))
       expect([await ask(), await click()]).toEqual([UNPAID, linkTo(2)])
+
       for (const number of [1, 2]) {
         provider.set(number, 'paid')
         await settled(routes.refresh(ORDER))
@@ -453,6 +469,7 @@ describe('an old form', () => {
     ['open', '404', 'NotSucceededError', respondWith(404)],
   ])('that is %s and gets a %s gives %s in the refresh of a paid order', async (form, _response, result, fault) => {
     const { click, parcels, provider, routes } = form === 'closed' ? await openClosedShop() : openFormShop()
+
     if (form === 'open') await click()
     await click(7000)
     provider.set(2, 'paid')
@@ -475,6 +492,7 @@ describe('an old form', () => {
 
   test.each(['resume', 'a page'])('raises an alert only three days after %s last found it unpaid', async (who) => {
     const { ask, billing, click, listAlerts, provider } = openFormShop()
+
     await click()
     skip(2 * DAY_MS)
     await (who === 'resume' ? settled(billing.resume()) : ask())
@@ -482,6 +500,7 @@ describe('an old form', () => {
     skip(3 * DAY_MS - MINUTE_MS)
     await settled(billing.resume())
     expect(await listAlerts()).toEqual([])
+
     skip(MINUTE_MS)
     expect(await listAlerts()).toEqual(['action-required requires_action'])
   })
@@ -491,6 +510,7 @@ describe('an old form', () => {
     [10 * DAY_MS, 4 * HOUR_MS],
   ])('that was unpaid at the age of %i ms is skipped for %i ms, except by reconcile', async (ageMs, restMs) => {
     const { billing, click, provider } = openFormShop()
+
     await click()
     const counts = []
     for (const ms of [ageMs, restMs - 1000, 2000]) {
@@ -508,6 +528,7 @@ describe('an old form', () => {
   test('is asked for by resume() in the order of the last look-ups', async () => {
     const { billing, pay, provider, routes } = openFormShop({ concurrency: 1 })
     const numbers = [3, 1, 5, 2, 6, 4]
+
     for (let number = 1; number <= 6; number += 1) await pay('hosted', { operationId: `order-${number}` })
     skip(DAY_MS)
     for (const number of numbers) {
@@ -533,10 +554,12 @@ describe('a look-up whose receipt differs', () => {
 
   test("ends a card's try in the background too, and then only a person settles it", async () => {
     const { billing, listAlerts, parcels, pay, provider, routes } = openShop({ dialect: cardDialect(byKey) })
+
     await pay('3ds')
     const payment = Object.assign(provider.payments[0]!, { status: 'paid', amount: 1000 })
     await settled(billing.resume())
     expect(await listAlerts()).toEqual(['unknown receipt-differs'])
+
     payment.amount = 5000
     await settled(billing.resume())
     await settled(routes.refresh(ORDER))
@@ -544,6 +567,7 @@ describe('a look-up whose receipt differs', () => {
     await settled(reconcile(billing, () => ({ found: 'not-applied' })))
     await settled(reconcile(billing, () => ({ found: 'applied', receipt: { id: payment.id, amount: 5000 } })))
     expect([parcels, await listAlerts()]).toEqual([[], ['unknown receipt-differs']])
+
     await settled(
       recordEvidence(billing, ref, { source: 'decision', by: 'Ada', why: 'refunded', found: 'not-applied' }),
     )
@@ -626,10 +650,13 @@ describe('the page', () => {
   test('gets the data, and changes its state only if that changes', async () => {
     const shop = openFormShop({ dialect: withData((id) => ({ id })) })
     const { pay, states } = openPage(shop)
+
     expect(await pay()).toMatchObject({ status: 'incomplete', canPay: true, data: { id: 'form-1' } })
+
     states.length = 0
     await advanceTime(MINUTE_MS)
     expect(states).toEqual([])
+
     await shop.click(4000)
     await advanceTime(MINUTE_MS)
     expect(states).toMatchObject([{ data: { id: 'form-2' } }])
@@ -644,7 +671,9 @@ describe('the page', () => {
       throw new TypeError('Failed to fetch')
     }
     const { pay, states } = openPage({ ...shop, routes: { ...shop.routes, handle } })
+
     expect(await pay()).toMatchObject({ status: 'unpaid' })
+
     await advanceTime(MINUTE_MS)
     expect(states.filter(({ status }) => status === 'declined')).toEqual([])
   })
@@ -660,6 +689,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
 
   test('it ships an old and a new form, and raises paid-twice', async () => {
     const shop = openFormShop()
+
     await shop.click(5000)
     await shop.click(4000)
     const old = openOld(shop)
@@ -696,6 +726,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
     const shop = openFormShop()
     shop.provider.nextPosts.push(hang)
     void shop.routes.handle(createTry('hosted'))
+
     await advanceTime(1000)
     const { hosted: _, ...charge } = describeForms().writes.charge!
     const dialect = release.apiDialect(describeForms({ writes: { charge } }))
@@ -723,8 +754,10 @@ describe('after a 429', () => {
     const startMs = Date.now()
     const seconds: number[] = []
     provider.onGet = (forward) => (seconds.push(Math.round((Date.now() - startMs) / 1000)), respondWith(429)(forward))
+
     await settled(billing.resume())
     expect(seconds.filter(Boolean)).toEqual([1, 3, 7, 15, 31])
+
     provider.onGet = undefined
     provider.set(7, 'paid')
     await advanceTime(MINUTE_MS)
@@ -735,10 +768,12 @@ describe('after a 429', () => {
   test("resume() waits for the Retry-After of a customer's request, and then reaches every form", async () => {
     const { billing, click, provider } = await openBusyShop()
     provider.nextPosts.push(() => Response.json({}, { status: 429, headers: { 'retry-after': '10' } }))
+
     await click()
     const resuming = billing.resume()
     await advanceTime(9000)
     expect(provider.gets).toEqual([])
+
     await settled(resuming)
     expect(provider.gets).toHaveLength(FORM_COUNT)
   })

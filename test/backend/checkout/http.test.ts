@@ -83,6 +83,7 @@ test.each([false, true])('serves Express, whose request order() gets (after expr
   if (isParsed) app.use(express.json())
   const server = app.use('/billing', routes.handleNode).listen(0, '127.0.0.1')
   onTestFinished(() => void server.close())
+
   await once(server, 'listening')
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/billing/charges`
   expect(await summarize(fetch(new Request(url, createTry('ok'))))).toBe('200 succeeded 5000')

@@ -101,6 +101,7 @@ test('reads a row whose fields are getters of its class', async () => {
       return 'eur'
     }
   }
+
   expect(await openShop({}, { order: () => new Row() }).pay('ok')).toBe(PAID)
 })
 

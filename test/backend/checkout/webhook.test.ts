@@ -35,10 +35,12 @@ describe.each(NAMES)('%s', (name) => {
   describe('a payment in the journal', () => {
     test('ships once, with one look-up, however often the event comes', async () => {
       const { createEvent, deliver, payUnseen, provider, receipts, reports, webhook } = openWebhookShop(name)
+
       await payUnseen()
       provider.requests.length = 0
       await settled(Promise.all([webhook.handle(createEvent()), webhook.handle(createEvent())]))
       expect(receipts).toHaveLength(1)
+
       await advanceTime(MINUTE_MS)
       expect(await deliver()).toBe(200)
       expect([receipts.length, provider.requests.length, reports]).toEqual([1, 1, []])
@@ -54,23 +56,29 @@ describe.each(NAMES)('%s', (name) => {
 
     test('gets 503 and ships nothing while it looks open, with one look-up in 3 s', async () => {
       const { begin, deliver, provider, receipts, reports } = openWebhookShop(name)
+
       await begin()
       provider.requests.length = 0
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(503)
+
       provider.pay()
       await advanceTime(2999)
       expect([await deliver(), provider.gets.length, receipts, reports]).toEqual([503, 1, [], []])
+
       await advanceTime(1)
       expect([await deliver(), receipts.length]).toEqual([200, 1])
     })
 
     test('does not lose a capture that follows its authorization at once', async () => {
       const { begin, deliver, provider, receipts } = openWebhookShop(name)
+
       await begin()
       provider.authorize()
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(isMollie ? 200 : 503)
+
       provider.capture()
       expect([await deliver(), receipts]).toEqual([503, []])
+
       await advanceTime(3000)
       expect([await deliver(), receipts.length]).toEqual([200, 1])
     })
@@ -84,6 +92,7 @@ describe.each(NAMES)('%s', (name) => {
 
     test('gets 503 within 8 s without a usable look-up, and ships at the repeat', async () => {
       const { deliver, payUnseen, provider, receipts } = openWebhookShop(name)
+
       await payUnseen()
       for (const fault of [...OUTAGES, respondWith(404)]) {
         provider.onGet = fault
@@ -100,9 +109,11 @@ describe.each(NAMES)('%s', (name) => {
       let shipped = 0
       const charge = () => sleep(10_000).then(() => void (shipped += 1))
       const { createEvent, payUnseen, webhook } = openWebhookShop(name, { client: { onSettled: { charge } } })
+
       await payUnseen()
       const send = async () => `${(await webhook.handle(createEvent())).status}, shipped ${shipped}`
       expect(await settled(Promise.all([send(), sleep(5000).then(send)]))).toEqual(['200, shipped 1', '200, shipped 1'])
+
       await advanceTime(MINUTE_MS)
       expect(shipped).toBe(1)
     })
@@ -117,10 +128,12 @@ describe.each(NAMES)('%s', (name) => {
 
     test('gets 200 and an alert if the receipt differs', async () => {
       const { deliver, listAlerts, payUnseen, provider, receipts, reports } = openWebhookShop(name)
+
       await payUnseen()
       const money = { amount: 4000, currency: 'EUR', value: '40.00' }
       provider.latest.overrides = { amount: isMollie ? money : 4000, amount_money: money, balances: undefined }
       expect(await deliver()).toBe(200)
+
       await advanceTime(MINUTE_MS)
       expect([await deliver(), receipts, reports]).toEqual([200, [], []])
       expect(await listAlerts()).toHaveLength(1)
@@ -147,10 +160,12 @@ describe.each(NAMES)('%s', (name) => {
       const { deliver, payUnseen, provider, readLog, receipts, reports } = openWebhookShop(name, {
         client: { journal },
       })
+
       await payUnseen()
       provider.onGet = (forward) => ((isDown = true), forward())
       expect([await deliver(), await deliver()]).toEqual([503, 503])
       expect(readLog()).toContain('webhook failed')
+
       provider.onGet = undefined
       isDown = false
       await advanceTime(MINUTE_MS)
@@ -225,6 +240,7 @@ describe.each(NAMES)('%s', (name) => {
 
     test('gets 503 within 8 s without a usable look-up, and is reported at the repeat', async () => {
       const { deliver, provider, reports } = await openWithUnknownPayment()
+
       for (const fault of OUTAGES) {
         provider.onGet = fault
         const startMs = Date.now()
@@ -258,6 +274,7 @@ describe.each(NAMES)('%s', (name) => {
     test('get 200 without a look-up if the body, ID or type is wrong', async () => {
       const { deliver, provider } = openWebhookShop(name)
       const bodies = ['', '{', 'null', '[]', '7', '{"id":{},"data":null}', '['.repeat(5000)]
+
       const valid = await makeUpEvent(name, 'id').text()
       if (!isMollie) bodies.push(valid.replace(/captured|success|paid|COMPLETED/, 'failed'))
       for (const body of bodies) expect(await deliver(postJson(WEBHOOK_URL, body))).toBe(200)
@@ -268,6 +285,7 @@ describe.each(NAMES)('%s', (name) => {
 
     test('cause 20 fetches in 10 s, and delay no payment in the journal', async () => {
       const { deliver, payUnseen, provider, receipts, webhook } = openWebhookShop(name)
+
       await payUnseen()
       for (const round of ['a', 'b']) {
         await advanceTime(10_000)
@@ -285,9 +303,11 @@ describe.each(CARDS)('a card payment at %s', (name) => {
   test('is resent if its response was lost, and gets 503 until it has one', async () => {
     const { deliver, pay, provider, receipts, reports } = openWebhookShop(name)
     provider.onPost = loseResponse
+
     await pay()
     await advanceTime(5 * MINUTE_MS)
     expect([await deliver(), receipts]).toEqual([503, []])
+
     provider.onPost = undefined
     await advanceTime(10 * MINUTE_MS)
     expect([await deliver(), receipts.length, provider.charges.length, reports]).toEqual([200, 1, 1, []])
@@ -303,6 +323,7 @@ describe.each(CARDS)('a card payment at %s', (name) => {
 
   test('is not resent for a made-up event', async () => {
     const { beginElsewhere, deliver, pay, provider } = openWebhookShop(name)
+
     await beginElsewhere()
     provider.failAttempt()
     provider.onPost = loseRequest
@@ -337,10 +358,12 @@ describe.each(CARDS)('a card payment at %s', (name) => {
 describe.each(FORMS)('a form at %s', (name) => {
   test('is noticed if it is paid after it was closed', async () => {
     const { begin, billing, deliver, provider, receipts, reports } = openWebhookShop(name)
+
     await begin()
     await advanceTime(DAY_MS)
     await recordNotApplied(billing, ref)
     expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(503)
+
     provider.pay()
     await advanceTime(MINUTE_MS)
     expect([await deliver(), await deliver(), receipts.length, reports]).toEqual([200, 200, 1, []])
@@ -348,6 +371,7 @@ describe.each(FORMS)('a form at %s', (name) => {
 
   test('is looked up alone, and reaches the handler also if another form was paid', async () => {
     const { begin, deliver, order, pay, provider, receipts, reports } = openWebhookShop(name)
+
     await begin()
     const old = provider.latest
     order.amount = 7000
@@ -383,12 +407,14 @@ test('leaves the handler of a frozen process to resume()', async () => {
   const frozen = openWebhookShop('razorpay', {
     client: { journal, onSettled: { charge: () => new Promise(() => {}) } },
   })
+
   await frozen.payUnseen()
   void frozen.webhook.handle(frozen.createEvent())
   await advanceTime(5000)
   await settled(frozen.billing.close({ withinMs: 0 }))
   const { billing, deliver, receipts } = openWebhookShop('razorpay', { provider: frozen.provider, client: { journal } })
   expect([await deliver(), receipts]).toEqual([200, []])
+
   await advanceTime(10 * MINUTE_MS)
   await settled(billing.resume())
   expect(receipts).toHaveLength(1)
@@ -432,6 +458,7 @@ test('keeps nothing of the events in a flood', { tags: 'full' }, async () => {
     }
     return process.memoryUsage().heapUsed
   }
+
   const beforeBytes = await measureAfter(2000)
   // The IDs alone are 2 MB.
   expect((await measureAfter(10_000)) - beforeBytes).toBeLessThan(1_000_000)

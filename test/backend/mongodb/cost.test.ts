@@ -140,6 +140,7 @@ describe('a client', () => {
     ['three commands with onSettled', 3, { onSettled }],
   ])('charges with %s', async (_, commands, options) => {
     const billing = await openClient(options)
+
     const cost = await profile(async () => {
       const outcome = await billing.charge(price, { operationId: 'second' })
       // This waits until the handler's success is stored.

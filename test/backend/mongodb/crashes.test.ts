@@ -76,12 +76,14 @@ describe('a standalone server', () => {
 
   test("finishes killed workers' charges once their leases expire", async () => {
     const shop = await openShop(`${newMongoUrl(server)}?${WEAK}`)
+
     const { baseUrl, exits } = await runWorkers(shop, [
       ['request', 'unsent'],
       ['response', 'sent'],
     ])
     expect(exits).toEqual(['SIGKILL', 'SIGKILL'])
     expect(shop.fakeApi.ledger.effects).toHaveLength(1)
+
     vi.useFakeTimers({ toFake: ['Date'], now: Date.now() + 300_000, shouldAdvanceTime: true })
     onTestFinished(() => void vi.useRealTimers())
     await shop.anotherClient({ baseUrl }).resume()
@@ -193,6 +195,7 @@ describe('a replica set of three', () => {
 
   test('does not read from a lagging secondary', async () => {
     const { journal } = await openOnSet('stale')
+
     await journal.countOpen()
     await setLag([2], 'alwaysOn')
     onTestFinished(async () => void (await setLag([2], 'off')))
@@ -206,6 +209,7 @@ describe('a replica set of three', () => {
   // This comes last, because the primary stays dead.
   test('loses nothing when the primary is killed while the secondaries lag', async () => {
     const shop = await openOnSet('failover')
+
     await chargeAll(shop, ORDERS.slice(0, 10))
     await setLag([1, 2], 'alwaysOn')
     const charging = chargeAll(shop, ORDERS.slice(10))

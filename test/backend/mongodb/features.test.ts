@@ -46,6 +46,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
         fakeApi: { faults: [loseResponse({ attempt: 1 })] },
         client: { retry: { baseDelayMs: 0 }, onSettled: { charge: handle, usage: handle, credits: handle } },
       })
+
       for (let run = 0; run < 2; run++) {
         await using billing = anotherClient({ journal: mongoJournal(connection) })
         expect((await billing.charge(coffee, order)).status).toBe('succeeded')
@@ -93,6 +94,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
             return (await page.charge({ ...chairs, paymentMethod: 'hosted' }, order)).status
           }),
         )
+
       await clickOnBoth()
       provider.pay()
       for (const routes of servers) await routes.refresh(order.operationId)
@@ -104,6 +106,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
     test('stripePayments takes another card after a decline, and no third', async () => {
       const { stripe, payments, newPage, told, errors } = openShop({ journal: mongoJournal(connect(version)) })
       const statuses: string[] = []
+
       for (const card of ['pm_card_chargeDeclined', 'pm_card_visa', 'pm_card_visa'] as const)
         statuses.push((await newPage().charge({ ...chairs, paymentMethod: stripe.token(card) }, order)).status)
       await payments.close()
@@ -114,11 +117,13 @@ for (const version of ['mongoose', 'mongoose-5']) {
 
     test('tenants deliver the queued writes of every scope', async () => {
       const { anotherClient, journal, fakeApi } = setUp({ journal: mongoJournal(connect(version)) })
+
       for (const scope of ['org_1/test', 'org_2/test']) {
         await using signedOut = anotherClient({ scope, credentials: () => Promise.reject(new Error('Signed out.')) })
         await signedOut.recordUsage(usage, order)
       }
       expect(fakeApi.ledger.effects).toEqual([])
+
       await using tenants = createTenants({
         baseUrl: BASE_URL,
         journal,
@@ -134,6 +139,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
         journal: mongoJournal(connect(version)),
         fakeApi: { faults: [wrongReceipt({ when: ({ body }) => body.includes('wrong'), fields: { amount: 1 } })] },
       })
+
       await billing.charge(coffee, order)
       await billing.charge({ ...coffee, description: 'wrong' }, { operationId: 'order-wrong' })
       await billing.recordUsage(usage, order)
@@ -173,7 +179,9 @@ for (const version of ['mongoose', 'mongoose-5']) {
           .charge(${JSON.stringify(coffee)}, { operationId: 'order-991' })
           .then(() => require('mongoose').disconnect())`,
         )
+
         expect(await billonce([], { cwd: folder.path, program: ['queue.cjs'] })).toMatchObject({ code: 0 })
+
         const run = async (...args: string[]) => {
           const result = await billonce([...args, '--json', '--config', 'config.cjs'], {
             cwd: folder.path,
@@ -210,11 +218,13 @@ test.for(['mongodb', 'mongodb+srv'])(
   'the command points a %s URL to --config, and hides its credentials',
   async (scheme) => {
     const url = `${scheme}://ada:s3cret@127.0.0.1:${server.port}/shop`
+
     const named = [
       await billonce(['stats', '--journal', url]),
       await billonce(['alerts', '--json'], { env: { BILLONCE_JOURNAL: url } }),
     ]
     for (const { stderr } of named) expect(stderr).toContain('--config')
+
     const misplaced = [[url], ['stats', `--jornal=${url}`], ['stats', '--config', url]]
     for (const { code, stdout, stderr } of [
       ...named,

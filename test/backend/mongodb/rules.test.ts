@@ -126,6 +126,7 @@ describe('writes', () => {
           }),
       }),
     )
+
     expect(await overtaken.insert(sampleEntry({ revision: 3 }), [first, second])).toMatchObject({ inserted: false })
     expect(await journal.getByKey(changed.key)).toEqual([bump(changed)])
   })
@@ -139,6 +140,7 @@ describe('writes', () => {
     const connection = library.createConnection(url, { ...options, monitorCommands: true })
     onTestFinished(() => connection.close())
     journal = mongoJournal(connection)
+
     await journal.getByKey('open')
     connection.getClient().on('commandStarted', (event) => commands.push(event))
     await store(first, second)
@@ -162,6 +164,7 @@ describe('writes', () => {
       { ...coffee, metadata: { note: 'x'.repeat(9 * 2 ** 20) } },
       { operationId: 'order-1' },
     )
+
     await expect(charge).rejects.toMatchObject({
       name: 'JournalUnavailableError',
       message: expect.stringContaining('too large'),
@@ -360,6 +363,7 @@ describe('remove', () => {
     [second, first],
   ])('keeps the other revision usable, and frees the key (%#)', async (removed, kept) => {
     await store(first, second)
+
     expect(await journal.remove([removed])).toBe(true)
     expect(await journal.replace(bump(kept))).toBe(true)
     expect((await journal.list({}, 10)).entries).toEqual([bump(kept)])
@@ -381,9 +385,11 @@ describe('remove', () => {
 describe('opening', () => {
   test('writes no header before the indexes exist, and one for simultaneous calls', async () => {
     await collection.drop()
+
     await fail(['createIndexes'], { errorCode: 13 })
     await expect(mongoJournal(database).countOpen()).rejects.toMatchObject({ fault: 'unavailable' })
     expect(await collection.countDocuments()).toBe(0)
+
     const times = await Promise.all([1, 2, 3, 4].map(() => mongoJournal(database).knowsSinceMs('usage')))
     expect(await collection.find().toArray()).toMatchObject(
       [...new Set(times)].map((bornAtMs) => ({ format: 1, bornAtMs })),
@@ -399,11 +405,13 @@ describe('opening', () => {
 
   test('reads with the role `read`, and names the role that a write needs', async () => {
     await store(first)
+
     await database.command({ createUser: 'support', pwd: 'secret', roles: ['read'] })
     const reader = await MongoClient.connect(`mongodb://support:secret@127.0.0.1:${server.port}/shop`)
     onTestFinished(() => reader.close())
     const readOnly = mongoJournal(reader.db())
     expect((await readOnly.list({}, 1)).entries).toEqual([first])
+
     const error = await readOnly.replace(bump(first)).catch((thrown: unknown) => inspect(thrown, { depth: null }))
     expect(error).toContain('readWrite')
     expect(error).not.toMatch(/order-1|currency/)
@@ -466,6 +474,7 @@ describe('opening', () => {
       journal.history(first),
       journal.knowsSinceMs('usage'),
     ]
+
     expect(await Promise.allSettled(reads)).toMatchObject(reads.map(() => ({ reason: { fault: 'damaged' } })))
   })
 
@@ -473,10 +482,12 @@ describe('opening', () => {
     const connection = mongoose.createConnection()
     onTestFinished(() => connection.close())
     journal = mongoJournal(connection)
+
     await Promise.all([store(first), connection.openUri(`${server.url}/shop`, ROOT)])
     await connection.close()
     await connection.openUri(`${server.url}/shop`, ROOT)
     expect(await journal.history(first)).toEqual([first])
+
     await journal.close()
     expect(await connection.collection(NAME).countDocuments()).toBe(2)
   })

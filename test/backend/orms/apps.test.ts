@@ -46,6 +46,7 @@ describe('with the installed package', { tags: ['long'] }, () => {
       allowImportingTsExtensions: true,
       noEmit: true,
     }
+
     expect(mistakesIn(folder, files, { compilerOptions })).toEqual([])
   })
 

@@ -91,6 +91,7 @@ function setUp(url = server.url) {
 
 test('needs only one connection if the ORM, the journal and the inbox share a pool', { tags: 'full' }, async () => {
   const { pool, db, journal, billing, ormAdapter } = setUp()
+
   await pool.query('CREATE TABLE IF NOT EXISTS grants (id text); TRUNCATE grants')
   const stripe = createStripe()
   const payments = stripePayments({
@@ -147,6 +148,7 @@ test('lists the supported ORM adapters in the error for an unrecognized transact
   const { pool, db, billing, ormAdapter } = setUp()
   const unwrapped = db.transaction((tx) => enqueueIn(billing, tx as never, 'charge', price, { operationId: 'a' }))
   const adapters = /drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter/
+
   await expect(unwrapped).rejects.toThrow(adapters)
   expect(() => createInbox({ pool, ormAdapter: db as never })).toThrow(adapters)
   expect(() => stripePayments({ ...shop, ormAdapter: null as never })).toThrow(adapters)
@@ -171,6 +173,7 @@ test('rejects a pool behind a wrapper that prepares every statement', async () =
 
 test('does not leak a driver error message that quotes the SQL statement and its values', async () => {
   const { db, journal, billing, ormAdapter } = setUp()
+
   await journal.countOpen()
   const error = await db.transaction(async (tx) => {
     const query: PostgresClient['query'] = (statement, values) =>
@@ -192,6 +195,7 @@ test('runs no handler if the ORM uses another database than the inbox', async ()
   const { ormAdapter } = setUp(other.url)
   const inbox = createInbox({ pool: setUp().pool, ormAdapter, onError: (error) => void errors.push(error) })
   const request = new Request(shop.returnUrl, { method: 'POST', headers: { 'idempotency-key': 'other' } })
+
   expect((await inbox.once(request, { account: 'ada' }, () => ({}))).status).toBe(500)
   expect(errors).toMatchObject([{ name: 'InvalidInputError', field: 'ormAdapter' }])
 })

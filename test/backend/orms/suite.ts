@@ -122,6 +122,7 @@ export function testOrm(
   describe('enqueueIn', () => {
     test('commits the charge together with the order, and deduplicates a repeated enqueue', async () => {
       const params = { ...price, description: `$1 ? "a" \\ {b,c} 'd'` }
+
       await inTransaction(async (tx) => {
         await orm.grant(tx, 'order-1')
         expect(await enqueue(tx, 'order-1', params)).toMatchObject({ status: 'queued' })
@@ -131,6 +132,7 @@ export function testOrm(
         expect(await enqueue(tx, 'order-1', params)).toMatchObject({ status: 'queued' }),
       )
       expect(await countCharges()).toBe(1)
+
       await inTransaction(async (tx) => {
         expect(await enqueue(tx, 'order-1', params)).toMatchObject({ status: 'succeeded' })
         await expect(enqueue(tx, 'order-1', { ...price, amount: 1 })).rejects.toMatchObject({
@@ -149,7 +151,9 @@ export function testOrm(
         await enqueue(tx, 'order-1')
         throw FAILURE
       })
+
       await expect(failing).rejects.toBe(FAILURE)
+
       await inTransaction(async (tx) => {
         await grantInFailedNested(tx, 'order-2')
         await orm.grant(tx, 'order-3')
@@ -169,6 +173,7 @@ export function testOrm(
         })()
         return enqueued
       })
+
       await expect(failing).rejects.toThrow(/./)
       await expect(enqueued).rejects.toMatchObject({ name: 'JournalUnavailableError' })
       expect(await listGrants()).toEqual([])
@@ -216,9 +221,11 @@ export function testOrm(
     test.each(faults)('fulfills the order once if onPaid %s', async (_, fault) => {
       const grant = failOnce(fault)
       const { payments, pay } = setUp({ onPaid: (id, _payment, tx) => grant(tx, id) })
+
       expect(await pay('order-1')).toMatchObject({ status: 'paid' })
       expect(await listGrants()).toEqual([])
       expect(errors).toHaveLength(1)
+
       await payments.resume()
       await pay('order-1')
       expect(await listGrants()).toEqual(['order-1'])
@@ -233,6 +240,7 @@ export function testOrm(
         },
       })
       const ids = ['a', 'b', 'c', 'd', 'e']
+
       await Promise.all([...ids, ...ids].map(pay))
       await payments.resume()
       expect(errors).toEqual([])
@@ -242,6 +250,7 @@ export function testOrm(
 
     test('does not commit the onPaid of a process that loses the race for the "done" mark', async () => {
       const { stripe, pay } = setUp({ onPaid: () => Promise.reject(FAILURE) })
+
       await pay('order-1')
       const paid = stripe.events.findLast(({ type }) => type === 'payment_intent.succeeded') ?? expect.fail('Not paid.')
       const reads = vi.spyOn(journal, 'history')
@@ -259,9 +268,11 @@ export function testOrm(
       const grant = failOnce(() => Promise.reject(FAILURE))
       const { stripe, payments } = setUp({ onFailed: (id, _code, tx) => grant(tx, id) })
       const paymentMethod = stripe.saveCard('pm_sepaDebit_success_de', 'cus_1')
+
       expect(await payments.charge('rent', { ...price, customer: 'cus_1', paymentMethod })).toMatchObject({
         status: 'processing',
       })
+
       stripe.settle(String(stripe.events.at(-1)?.data.object['id']), 'failed')
       for (let run = 0; run < 3; run += 1) await payments.resume()
       expect(errors).toEqual([FAILURE])
@@ -316,8 +327,10 @@ export function testOrm(
     // In a failed transaction, PostgreSQL also rejects the statement with which billonce ends the connection.
     test('rejects the later writes of an onPaid that swallows an SQL error and takes over a minute', async () => {
       const swallowError = (tx: Tx) => Promise.resolve(orm.grant(tx, 'invalid')).catch(() => {})
+
       const { payments, wake, lateWrite } = await paySlowly(60_001, swallowError)
       expect(errors).toMatchObject([{ fault: 'timeout' }])
+
       // Leave time for a rollback, after which the late write would be committed by itself.
       await sleep(100)
       wake()
@@ -339,6 +352,7 @@ export function testOrm(
 
     test('a grant that the rollback of a nested transaction overtakes adds nothing', async () => {
       const credits = createCredits({ pool, schema, ormAdapter: orm.adapter })
+
       await credits.balance('ada')
       await inTransaction(async (tx) => {
         let granting: Promise<unknown> | undefined
@@ -356,6 +370,7 @@ export function testOrm(
     test("spends and revokes in the ORM's transaction", async () => {
       const credits = createCredits({ pool, schema, ormAdapter: orm.adapter })
       const text = `$1 ? "a" \\ {b,c} 'd'`
+
       await inTransaction(async (db) => {
         await credits.grant(text, 10, { operationId: text, description: text, db })
         await credits.consume(text, 4, { operationId: text, db })
@@ -387,9 +402,11 @@ export function testOrm(
           await grant(db, 'request')
           return { text }
         })
+
       expect((await send()).status).toBe(500)
       expect(await listGrants()).toEqual([])
       expect((await send()).status).toBe(200)
+
       const replay = await send()
       expect(replay.headers.get('idempotent-replayed')).toBe('true')
       expect(await replay.json()).toEqual({ id: "$1?'", text })
@@ -398,6 +415,7 @@ export function testOrm(
 
     test('rolls back a declined request, and stores the decline', async () => {
       const inbox = createOrmInbox()
+
       const first = await inbox.once(post(), account, async ({ db }) => {
         await grantInFailedNested(db, 'nested')
         await orm.grant(db, 'request')
@@ -411,6 +429,7 @@ export function testOrm(
     test('shares idempotency keys with an inbox that has no ORM adapter', async () => {
       const inbox = createOrmInbox()
       let during: Response | undefined
+
       await createInbox({ pool, schema }).once(post(), account, async () => {
         during = await inbox.once(post(), account, () => ({}))
         return { by: 'pg' }
@@ -424,9 +443,11 @@ export function testOrm(
       const grant = failOnce(fault)
       const source = { name: 'sender', read: () => [{ id: 'evt_1', event: { grant: 'event' } }] }
       const receive = inbox.events(source, ({ event, db }) => grant(db, event.grant))
+
       await receive(post(), account)
       await inbox.resume()
       expect(errors).toHaveLength(1)
+
       for (let run = 0; run < 2; run += 1) {
         await receive(post(), account)
         await pool.query(`UPDATE ${schema}.billonce_events SET next_at = now()`)

@@ -100,10 +100,12 @@ describe('after a switchover to a logical replica, whose sequences are behind', 
 
   test('gives the SQL that repairs the sequence if the role may not update it', async () => {
     await switchOver()
+
     const { journal, hear, errors } = setUp(await poolOfRole())
     await admin.query(`GRANT USAGE ON SCHEMA ${schema} TO ${schema};
       GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA ${schema} TO ${schema}`)
     expect(await hear('a')).toBe(500)
+
     await journal.insert(order(10), []).catch((error: unknown) => errors.push(error))
     for (const error of errors)
       await admin.query(/SELECT setval.*;/.exec(String(error))?.[0] ?? expect.fail(String(error)))
@@ -143,6 +145,7 @@ describe.runIf(isOurServer).each(['terminate', 'cancel'])(
       'the %s write waits for the standby again before reporting success',
       async (way) => {
         const { journal, hear, debit } = setUp()
+
         await Promise.all([journal.insert(order(1), []), hear('first')])
         await configure('synchronous_standby_names', 'away')
         onTestFinished(() => configure('synchronous_standby_names', ''))
@@ -157,6 +160,7 @@ describe.runIf(isOurServer).each(['terminate', 'cancel'])(
         const first = await waiting()
         await admin.query(`SELECT pg_${how}_backend($1)`, [first])
         expect(await Promise.race([done, waiting(first).then(() => 'waits')])).toBe('waits')
+
         await configure('synchronous_standby_names', '')
         expect(await done).toBe(true)
       },
@@ -186,6 +190,7 @@ test.each(['XX000', '25P03', '25P04', '57P04'])(
         }
       },
     })
+
     expect([await journal.insert(order(1), []), ended]).toEqual([{ inserted: true }, 1])
   },
 )

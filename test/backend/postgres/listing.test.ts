@@ -112,6 +112,7 @@ const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>>
 
 test('finds every kind of alert among the other entries', async () => {
   const alerts = await findAlerts(journal, { olderThanMs: 0 })
+
   expect(
     alerts
       .map((alert) => `${alert.reason} ${'count' in alert ? alert.count : (alert as EntryAlert).operationId}`)
@@ -162,9 +163,11 @@ test(
           "SELECT indexdef FROM pg_indexes WHERE tablename = 'billonce_entries' AND schemaname = 'public' ORDER BY 1",
         )
       ).rows
+
     const [results, indexes] = [await readAll(), await listIndexes()]
     await pool.query(`DROP INDEX ${INDEXES}`)
     expect(await readAll()).toEqual(results)
+
     await migratePostgresJournal(pool)
     expect(await listIndexes()).toEqual(indexes)
   },
@@ -175,6 +178,7 @@ test.each(['entries_alerting', 'entries_flagged'])(
   { tags: 'full' },
   async (index) => {
     const store = postgresJournal({ pool, schema: index })
+
     await insertSamples(store)
     if (index === 'entries_flagged') {
       await pool.query(`DROP INDEX ${index}.billonce_entries_alerting;
@@ -210,6 +214,7 @@ test(
   { tags: ['long'], timeout: 900_000 },
   async ({ annotate }) => {
     await pool.query(`DROP INDEX ${INDEXES}`)
+
     await addCopies(COPIES + 1, 1_000_000)
     await pool.query(postgresJournalSql())
     const tookMs: Record<string, number> = {}

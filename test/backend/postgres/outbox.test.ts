@@ -96,8 +96,10 @@ test('commits the order with its charge, which a running worker sends once', asy
   const worker = client()
   const stop = worker.start()
   const billing = client()
+
   const outcome = await inTransaction(place(billing, 'order-1'))
   expect(outcome).toMatchObject({ status: 'queued', revision: 1, attempts: 0, durable: true })
+
   await vi.waitFor(
     async () => expect(await billing.find({ key: outcome.key })).toMatchObject({ status: 'succeeded' }),
     {
@@ -112,11 +114,13 @@ test('commits the order with its charge, which a running worker sends once', asy
 
 test('hides the entry and sends nothing until the commit', async () => {
   const billing = client()
+
   const transaction = await begin()
   await place(billing, 'order-1')(transaction)
   expect(await billing.resume()).toMatchObject({ total: 0 })
   expect(await client().find({ kind: 'charge', operationId: 'order-1' })).toBeUndefined()
   expect(fakeApi.ledger.requests).toEqual([])
+
   await end(transaction, 'COMMIT')
   expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -126,14 +130,17 @@ test.each(['ROLLBACK', 'a lost connection'] as const)(
   'stores neither the order nor the charge after %s',
   async (how) => {
     const billing = client()
+
     const transaction = await begin()
     const outcome = await place(billing, 'order-1')(transaction)
     expect(outcome.status).toBe('queued')
+
     await end(transaction, how)
     expect(await billing.resume()).toMatchObject({ total: 0 })
     expect(await listAllEntries(billing)).toEqual([])
     expect(await orders()).toEqual([])
     expect(fakeApi.ledger.requests).toEqual([])
+
     // The operation ID can be reused, even with another amount.
     await inTransaction(place(billing, 'order-1', 999))
     expect(await billing.resume()).toMatchObject({ succeeded: 1 })
@@ -150,6 +157,7 @@ test('validates built-in and custom writes, and derives the same keys as a direc
     readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply } : undefined),
   })
   const billing = client({ writes: [refund] })
+
   await inTransaction(async (transaction) => {
     await enqueueIn(billing, transaction, 'usage', { meter: 'exports', quantity: 3 }, { operationId: 'job-7' })
     await enqueueIn(billing, transaction, 'credits', { amount: 4 }, { operationId: 'image-5' })
@@ -173,6 +181,7 @@ test('validates built-in and custom writes, and derives the same keys as a direc
     ['credits', 'pending'],
     ['refund', 'pending'],
   ])
+
   // The key is the same as for a direct call.
   const direct = createBillingClient({
     baseUrl: BASE_URL,
@@ -190,6 +199,7 @@ describe('enqueueing an existing operation', () => {
     const billing = client()
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
+
     await billing.charge(coffee, { operationId: 'order-1' })
     events.length = 0
     await inTransaction(async (transaction) => {
@@ -212,6 +222,7 @@ describe('enqueueing an existing operation', () => {
 
   test('returns the outcome of a final entry, and queued for an open one', async () => {
     const billing = client()
+
     const made = await billing.charge(coffee, { operationId: 'order-1' })
     await inTransaction(async (transaction) => {
       expect(await place(billing, 'order-1')(transaction)).toMatchObject({ status: 'succeeded', key: made.key })
@@ -229,6 +240,7 @@ describe('enqueueing an existing operation', () => {
     async () => {
       const billing = client()
       const [typed, listed] = ['Müller.pdf'.normalize('NFC'), 'Müller.pdf'.normalize('NFD')]
+
       const first = await inTransaction((db) => enqueueIn(billing, db, 'charge', coffee, { operationId: typed }))
       await inTransaction(async (db) => {
         const again = await enqueueIn(billing, db, 'charge', coffee, { operationId: listed })
@@ -252,15 +264,18 @@ describe('enqueueing an existing operation', () => {
     const billing = client()
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
+
     for (const operationId of ['seat:None:2026-12', 'seat:None:2026-12\u200b'])
       await inTransaction((db) => enqueueIn(billing, db, 'charge', coffee, { operationId }))
     expect(events).toMatchObject([{ type: 'suspicious-id', part: 'None' }])
+
     await billing.resume()
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('reopens a canceled entry only if the transaction commits', async () => {
     const billing = client()
+
     await billing.charge(coffee, { operationId: 'order-1', background: true, sendBeforeMs: 3_600_000 })
     await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
     await inTransaction((transaction) => enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-2' }))
@@ -275,15 +290,18 @@ describe('enqueueing an existing operation', () => {
 
   test('makes a concurrent transaction wait, and stores one entry', async () => {
     const billing = client()
+
     const [one, two] = [await begin(), await begin()]
     const first = await enqueueIn(billing, one, 'charge', coffee, { operationId: 'order-1' })
     const second = enqueueIn(billing, two, 'charge', coffee, { operationId: 'order-1' })
     const third = client().charge(coffee, { operationId: 'order-1' })
     await new Promise((resolve) => setTimeout(resolve, 100))
     expect(fakeApi.ledger.requests).toEqual([])
+
     await end(one, 'COMMIT')
     // The third caller may have completed the charge by now.
     expect(await second).toMatchObject({ status: expect.stringMatching(/queued|succeeded/) as string, key: first.key })
+
     await end(two, 'COMMIT')
     expect(await third).toMatchObject({ status: 'succeeded', key: first.key })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -295,6 +313,7 @@ describe('an unusable transaction', () => {
   test('rejects a pool, a client without BEGIN, or a non-PostgreSQL journal', async () => {
     const billing = client()
     const options = { operationId: 'order-1' }
+
     const idle = await pool.connect()
     for (const wrong of [pool, idle, {}, null, 'BEGIN']) {
       await expect(enqueueIn(billing, wrong as PostgresClient, 'charge', coffee, options)).rejects.toMatchObject({
@@ -302,6 +321,7 @@ describe('an unusable transaction', () => {
         field: 'transaction',
       })
     }
+
     idle.release()
     const other = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal: memoryJournal() })
     await inTransaction((transaction) =>
@@ -317,6 +337,7 @@ describe('an unusable transaction', () => {
     ] as const),
   )('rejects a transaction in another database (journal %s)', async (_, isKnown) => {
     const name = `other_${schemas}`
+
     await pool.query(`CREATE DATABASE ${name}`)
     const url = new URL(server.url)
     url.pathname = `/${name}`
@@ -343,6 +364,7 @@ describe('an unusable transaction', () => {
 
   test('rejects an aborted transaction with JournalUnavailableError', async () => {
     const billing = client()
+
     await billing.find({ key: 'k' })
     const transaction = await begin()
     await transaction.query('SELECT nothing').catch(() => {})
@@ -350,6 +372,7 @@ describe('an unusable transaction', () => {
       code: 'ERR_JOURNAL_UNAVAILABLE',
       fault: 'unavailable',
     })
+
     await end(transaction, 'ROLLBACK')
     expect(await listAllEntries(billing)).toEqual([])
   })
@@ -357,6 +380,7 @@ describe('an unusable transaction', () => {
 
 test('exposes SQLSTATE 40001 on a serialization failure, and a retry gets the existing entry', async () => {
   const billing = client()
+
   await billing.find({ key: 'k' })
   const [one, two] = [await begin(), await begin()]
   for (const transaction of [one, two]) {
@@ -369,6 +393,7 @@ test('exposes SQLSTATE 40001 on a serialization failure, and a retry gets the ex
     (reason: unknown) => reason,
   )
   expect(late).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'timeout', cause: { code: '40001' } })
+
   await end(two, 'ROLLBACK')
   const again = await inTransaction((transaction) =>
     enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-1' }),
@@ -379,6 +404,7 @@ test('exposes SQLSTATE 40001 on a serialization failure, and a retry gets the ex
 
 test('reports a snapshot that predates the tables as unavailable, not as damaged', async () => {
   const billing = client()
+
   const transaction = await begin()
   await transaction.query('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ')
   await transaction.query('SELECT FROM orders')
@@ -387,12 +413,14 @@ test('reports a snapshot that predates the tables as unavailable, not as damaged
     fault: 'unavailable',
     message: expect.stringContaining('snapshot') as string,
   })
+
   await end(transaction, 'ROLLBACK')
   expect(await inTransaction(place(billing, 'order-1'))).toMatchObject({ status: 'queued' })
 })
 
 test('rejects an unlogged table when enqueueIn is the first call', async () => {
   await migratePostgresJournal(pool, { schema })
+
   await pool.query(`ALTER TABLE ${schema}.billonce_entries SET UNLOGGED`)
   await inTransaction(async (transaction) => {
     await expect(place(client(), 'order-1')(transaction)).rejects.toMatchObject({
@@ -404,6 +432,7 @@ test('rejects an unlogged table when enqueueIn is the first call', async () => {
 
 test('works with a pool of one connection', { tags: 'full' }, async () => {
   const small = new pg.Pool({ connectionString: server.url, max: 1 })
+
   await migratePostgresJournal(small, { schema })
   const billing = client({ journal: postgresJournal({ pool: small, schema, migrate: false }) })
   const transaction = await small.connect()
@@ -411,15 +440,18 @@ test('works with a pool of one connection', { tags: 'full' }, async () => {
   expect(await enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-1' })).toMatchObject({
     status: 'queued',
   })
+
   await transaction.query('COMMIT')
   transaction.release()
   expect(await billing.resume()).toMatchObject({ succeeded: 1 })
+
   await billing.close()
   await small.end()
 })
 
 test("takes over another machine's lease only when it has expired by the server's clock", async () => {
   const billing = client()
+
   await inTransaction(place(billing, 'order-1'))
   const [view] = await listAllEntries(billing)
   const store = postgresJournal({ pool, schema })
@@ -463,6 +495,7 @@ test.each(['ROLLBACK', 'ROLLBACK; BEGIN', 'ROLLBACK TO nested'])(
     await migratePostgresJournal(pool, { schema })
     const billing = client()
     let position = 0
+
     for (let isOvertaken = true; isOvertaken;) {
       position += 1
       const transaction = await begin()

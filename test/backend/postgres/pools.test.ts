@@ -35,6 +35,7 @@ test('ten first transactions that hold all connections each enqueue a charge', {
   const pool = openPool()
   const journal = postgresJournal({ pool, schema })
   const { billing, fakeApi } = setUp({ journal })
+
   const transactions = await connectAll(pool)
   await Promise.all(
     transactions.map(async (transaction, index) => {
@@ -67,10 +68,12 @@ describe('after a freeze has killed all ten idle connections', () => {
     const pool = openPool()
     const journal = postgresJournal({ pool: wrap(pool), schema })
     const { billing, fakeApi } = setUp({ journal })
+
     await journal.countOpen()
     await freeze(pool)
     expect((await billing.charge(coffee, { operationId: 'order-1' })).status).toBe('succeeded')
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     await freeze(pool)
     const work = vi.fn<() => Promise<void>>(async () => {})
     await journal.transaction(work)
@@ -112,8 +115,10 @@ describe('behind a cache of reads', () => {
   test("no read is cached by Hyperdrive's rules", async () => {
     const pool = openCachingPool((text) => !text.includes('now()'))
     const shop = openShop({ journal: postgresJournal({ pool, schema }) })
+
     expect(await shop.payments.find('order-991')).toBeUndefined()
     expect((await shop.payments.charge('order-991', order)).status).toBe('paid')
+
     await shop.payments.resume()
     await shop.journal.listNewest?.({ flagged: true }, 10)
     await shop.journal.listPrunableScopes?.('none', { bodiesAtMs: 0, namesAtMs: {} })
@@ -126,6 +131,7 @@ describe('behind a cache of reads', () => {
     { tags: 'full' },
     async () => {
       const direct = openShop({ journal: postgresJournal({ pool: openPool(), schema }) })
+
       await direct.payments.resume()
       const pool = openCachingPool(() => true)
       const cached = direct.newBackend({ journal: postgresJournal({ pool, schema }) })
@@ -142,6 +148,7 @@ describe('behind a cache of reads', () => {
     const pool = openCachingPool((text) => text.includes('for_id'))
     const journal = postgresJournal({ pool, schema })
     const entry = sampleEntry()
+
     await journal.get(entry.endpoint, entry.key)
     await journal.insert(entry, [])
     const reading = journal.get(entry.endpoint, entry.key)
@@ -160,6 +167,7 @@ describe('behind a cache of reads', () => {
       postgresJournal({ pool: openPool(), schema }),
     ]
     const entry = sampleEntry({ state: 'succeeded' })
+
     await journal.insert(entry, [])
     await other.remove([entry])
     expect([await journal.get(entry.endpoint, entry.key), await journal.history(entry)]).toEqual([undefined, []])
@@ -173,6 +181,7 @@ test.each([
   const owner = openPool()
   const withoutCallbacks = { onPaid: undefined, onFailed: undefined }
   const shop = openShop({ journal: postgresJournal({ pool: owner, schema }), backend: withoutCallbacks })
+
   await shop.payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
   await owner.query(`CREATE ROLE pools_reader; GRANT USAGE ON SCHEMA ${schema} TO pools_reader;
     GRANT SELECT ON ALL TABLES IN SCHEMA ${schema} TO pools_reader`)

@@ -121,6 +121,7 @@ describe.each([
 
 test('a journal, an inbox and a ledger without a schema each warn once about an ORM adapter', async () => {
   await migratePostgresJournal(pool, { schema: 'public' })
+
   await pool.query(inboxSql())
   const db = drizzle(pool)
   const ormAdapter = drizzleAdapter(db, sql)
@@ -198,11 +199,14 @@ describe('the command line', () => {
     { tags: 'full' },
     async () => {
       await write()
+
       await migratePostgresJournal(pool, { schema: 'other' })
       expect(await run('move-tables', '--stopped', '--to', 'other')).toMatchObject({ code: 5 })
+
       const busy = await pool.connect()
       await busy.query('BEGIN; SELECT FROM billonce_meta')
       expect(await run('move-tables', '--stopped', '--wait', '1s')).toMatchObject({ code: 3 })
+
       busy.release(true)
       expect(await listSchemas()).toEqual(['other', 'public'])
       expect(await run('move-tables', '--to', 'a"b')).toMatchObject({ code: 2 })

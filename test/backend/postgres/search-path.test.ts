@@ -83,6 +83,7 @@ describe.runIf(isOurServer)('a migration', () => {
 
   test("after a baseline lets a user's triggers find her tables", async () => {
     const { migrate, pool, schema, warn } = await setUp()
+
     await migrate(BASELINE)
     await pool.query(`CREATE TABLE audit (statement text);
       CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql
@@ -121,6 +122,7 @@ describe.runIf(isOurServer && hasReleases())('a database that 0.7.0 migrated aft
 
   test('works for a role that cannot repair it, and warns once for the journal and once for the ledger', async () => {
     const { migrate, openPool, pool, schema, warn } = await setUp()
+
     await migrate(BASELINE, { release })
     const role = `search_path_${process.pid}`
     await pool.query(`CREATE ROLE ${role}; GRANT USAGE ON SCHEMA ${schema} TO ${role};

@@ -97,8 +97,10 @@ describe('tables and migration', () => {
     { tags: 'full' },
     async () => {
       const all = Array.from({ length: 8 }, () => journal())
+
       const births = await Promise.all(all.map((store) => store.knowsSinceMs('charge')))
       expect(new Set(births).size).toBe(1)
+
       await all[0]?.insert(order(1), [])
       await Promise.all([1, 2, 3].map(() => migratePostgresJournal(poolOf(), { schema })))
       await admin.query(postgresJournalSql({ schema }))
@@ -138,6 +140,7 @@ describe('tables and migration', () => {
     { tags: 'full' },
     async () => {
       const role = `app_${schemas}`
+
       await admin.query(`CREATE ROLE ${role} LOGIN`)
       const url = new URL(server.url)
       url.username = role
@@ -145,14 +148,17 @@ describe('tables and migration', () => {
       expect(await faultOf(journal({ migrate: false }, config).countOpen())).toBe('unavailable')
       await expect(journal({ migrate: false }, config).countOpen()).rejects.toThrow(/migratePostgresJournal/)
       expect(await faultOf(journal({}, config).countOpen())).toBe('unavailable')
+
       await admin.query(postgresJournalSql({ schema }))
       expect(await faultOf(journal({ migrate: false }, config).countOpen())).toBe('unavailable')
+
       await admin.query(`GRANT USAGE ON SCHEMA ${schema} TO ${role};
       GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA ${schema} TO ${role}`)
       const store = journal({ migrate: false }, config)
       expect(await store.insert(order(1), [])).toEqual({ inserted: true })
       expect(await store.replace(order(1, { version: 2, state: 'succeeded' }))).toBe(true)
       expect(await store.remove([order(1, { version: 2, state: 'succeeded' })])).toBe(true)
+
       await admin.query(`REVOKE INSERT ON ALL TABLES IN SCHEMA ${schema} FROM ${role}`)
       expect(await faultOf(store.insert(order(2), []))).toBe('unavailable')
       await admin.query(`DROP OWNED BY ${role}; DROP ROLE ${role}`)
@@ -161,6 +167,7 @@ describe('tables and migration', () => {
 
   test('a failed migration leaves the connection usable', async () => {
     const role = `poor_${schemas}`
+
     await admin.query(`CREATE ROLE ${role} LOGIN`)
     const url = new URL(server.url)
     url.username = role
@@ -174,26 +181,34 @@ describe('tables and migration', () => {
 
   test('rejects tables that are newer, damaged, altered, unlogged or dropped', { tags: 'full' }, async () => {
     await journal().insert(order(1), [])
+
     await admin.query(`UPDATE ${schema}.billonce_meta SET value = '2' WHERE name = 'format'`)
     expect(await faultOf(journal().countOpen())).toBe('newer-format')
+
     await admin.query(`DELETE FROM ${schema}.billonce_meta WHERE name = 'format'`)
     expect(await faultOf(journal().countOpen())).toBe('damaged')
+
     await admin.query(`UPDATE ${schema}.billonce_meta SET name = 'format', value = '1' WHERE name = 'format'`)
     await admin.query(`INSERT INTO ${schema}.billonce_meta VALUES ('format', '1')`)
     expect(await journal().countOpen()).toHaveLength(1)
+
     await admin.query(`ALTER TABLE ${schema}.billonce_entries SET UNLOGGED`)
     expect(await faultOf(journal().countOpen())).toBe('unavailable')
+
     await admin.query(`ALTER TABLE ${schema}.billonce_entries SET LOGGED`)
     const store = journal()
     expect(await store.countOpen()).toHaveLength(1)
+
     await admin.query(`ALTER TABLE ${schema}.billonce_entries RENAME version TO edition`)
     expect(await faultOf(store.replace(order(1, { version: 2 })))).toBe('foreign')
+
     await admin.query(`DROP TABLE ${schema}.billonce_entries`)
     expect(await faultOf(store.insert(order(2), []))).toBe('unavailable')
   })
 
   test.skipIf(!isOurServer)('rejects a server with fsync off unless allowFsyncOff is set', async () => {
     await admin.query('ALTER SYSTEM SET fsync = off')
+
     await admin.query('SELECT pg_reload_conf()')
     try {
       await vi.waitFor(async () => expect(await rowsOf('SHOW fsync')).toEqual([{ fsync: 'off' }]), { timeout: 5000 })
@@ -214,13 +229,16 @@ describe('commits', () => {
     async () => {
       const lazy = { options: '-c synchronous_commit=off' }
       const store = journal({}, lazy)
+
       await store.countOpen()
       for (let number = 0; number < 5; number++) await store.insert(order(number), [])
       expect(await store.replace(order(0, { version: 2, state: 'succeeded' }))).toBe(true)
+
       await server.crash()
       await server.start()
       const left = await journal().list({}, 10)
       expect(left.entries.map(({ state }) => state)).toEqual(['succeeded', 'pending', 'pending', 'pending', 'pending'])
+
       // Control: an ordinary insert with the same settings is lost.
       const other = poolOf(lazy)
       other.on('error', () => {})
@@ -236,6 +254,7 @@ describe('commits', () => {
   test('insert, replace and remove report success when only the commit response is lost', async () => {
     const proxy = await startProxy(server)
     const store = journal({}, { connectionString: proxy.url })
+
     await store.countOpen()
     try {
       proxy.cutAfter('insert_one')
@@ -270,6 +289,7 @@ describe('commits', () => {
       }
       behind.on('error', () => {})
       const store = journal({ pool })
+
       try {
         await store.countOpen()
         proxy.cutAfter('insert_one')
@@ -293,6 +313,7 @@ describe('commits', () => {
     const proxy = await startProxy(server)
     const store = journal({}, { connectionString: proxy.url })
     const other = journal()
+
     await store.insert(order(1), [])
     try {
       // The other journal writes first, so the row that the retry finds is not this call's.
@@ -314,6 +335,7 @@ describe('commits', () => {
   test('throws a typed error if every commit response is lost or never arrives', { tags: 'full' }, async () => {
     const proxy = await startProxy(server)
     const store = journal({ timeoutMs: 1000 }, { connectionString: proxy.url })
+
     await store.countOpen()
     try {
       proxy.cutAfter('insert_one', 99)
@@ -351,22 +373,26 @@ describe('concurrent calls', () => {
       },
     }
     const store = journal({ pool: counting, connections: 3 })
+
     await store.countOpen()
     statements = 0
     const results = await Promise.all(Array.from({ length: 500 }, (_, number) => store.insert(order(number), [])))
     expect(results.every(({ inserted }) => inserted)).toBe(true)
     expect(statements).toBeLessThan(10)
     expect(most).toBeLessThanOrEqual(3)
+
     // Each batch inserts in call order.
     const { entries } = await store.listDeliverable(order(0), 500)
     const numbers = entries.map(({ operationId }) => Number(operationId.slice('order-'.length)))
     expect(new Set(numbers).size).toBe(500)
+
     const first = numbers.filter((number) => number < 256)
     expect(first).toEqual(first.toSorted((one, other) => one - other))
   })
 
   test('an insert that waits for a row lock does not block the rest of its batch', { tags: 'full' }, async () => {
     const store = journal()
+
     await store.countOpen()
     const within = await admin.connect()
     await within.query('BEGIN')
@@ -382,6 +408,7 @@ describe('concurrent calls', () => {
     expect(isHeld).toBe(true)
     // Well below the 30 s timeout of the blocked call.
     expect(performance.now() - beganAtMs).toBeLessThan(10_000)
+
     await within.query('ROLLBACK')
     within.release()
     expect([await held, await free]).toEqual([{ inserted: true }, { inserted: true }])
@@ -389,11 +416,13 @@ describe('concurrent calls', () => {
 
   test('fails with fault timeout if another transaction never releases its lock', { tags: 'full' }, async () => {
     const store = journal({ timeoutMs: 1500 })
+
     await store.insert(order(1), [])
     const within = await admin.connect()
     await within.query('BEGIN')
     await (await store.within?.(within))?.replace(order(1, { version: 2 }))
     expect(await faultOf(store.replace(order(1, { version: 2 })))).toBe('timeout')
+
     await within.query('ROLLBACK')
     within.release()
     // The write that timed out may still have been committed, so ignore the retry's result.
@@ -408,11 +437,13 @@ describe('an unavailable database', () => {
     { tags: 'full' },
     async () => {
       const store = journal()
+
       await store.insert(order(1), [])
       await server.crash()
       expect(await faultOf(store.insert(order(2), []))).toBe('unavailable')
       expect(await faultOf(store.get(order(1).endpoint, order(1).key))).toBe('unavailable')
       expect(await faultOf(journal().countOpen())).toBe('unavailable')
+
       await server.start()
       expect(await store.insert(order(2), [])).toEqual({ inserted: true })
       expect((await store.list({}, 10)).entries).toHaveLength(2)
@@ -444,6 +475,7 @@ describe('an unavailable database', () => {
     { tags: 'full' },
     async () => {
       const role = `few_${schemas}`
+
       await journal().countOpen()
       await admin.query(`CREATE ROLE ${role} LOGIN CONNECTION LIMIT 1; GRANT ${role} TO CURRENT_USER`)
       const url = new URL(server.url)
@@ -451,10 +483,12 @@ describe('an unavailable database', () => {
       const holder = poolOf({ connectionString: url.href })
       const held = await holder.connect()
       expect(await faultOf(journal({}, { connectionString: url.href }).countOpen())).toBe('unavailable')
+
       held.release()
       const small = poolOf({ max: 1 })
       const only = await small.connect()
       expect(await faultOf(journal({ pool: small, timeoutMs: 300 }).countOpen())).toBe('timeout')
+
       only.release()
       await admin.query(`DROP ROLE ${role}`)
     },
@@ -479,10 +513,12 @@ describe('an unavailable database', () => {
         release: () => {},
       }),
     }
+
     const error = await journal({ pool })
       .insert(order(1), [])
       .catch((reason: unknown) => reason as JournalUnavailableError)
     expect(error).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault })
+
     const isOfServer = code !== undefined && /\d/.test(code)
     if (isOfServer) expect([error, (error as Error).cause].map(String).join(' ')).not.toContain('secret')
   })
@@ -502,6 +538,7 @@ test('does not crash the process when the server closes a connection during chec
     socket.on('error', () => {})
     socket.once('data', () => socket.end(Buffer.concat(farewell)))
   })
+
   await new Promise<void>((resolve) => stranger.listen(0, '127.0.0.1', resolve))
   const { port } = stranger.address() as AddressInfo
   const config = { connectionString: `postgres://anybody@127.0.0.1:${port}/any` }
@@ -520,6 +557,7 @@ describe('leasing entries', () => {
       fetch: fakeApi.fetch,
     })
     const nowMs = Date.now()
+
     // More entries than a client sends one at a time after starting.
     for (let number = 1; number <= 300; number += 1) await store.insert(order(number, { namedAtMs: nowMs }), [])
     const stop = billing.start()
@@ -528,6 +566,7 @@ describe('leasing entries', () => {
     const held = `SELECT 1 FROM ${schema}.billonce_entries WHERE held_until_ms > extract(epoch FROM now()) * 1000`
     // No more than the worker starts at once.
     expect((await rowsOf(held)).length).toBeLessThanOrEqual(8)
+
     stop()
     await billing.close()
   })
@@ -542,6 +581,7 @@ describe('leasing entries', () => {
       fetch: fakeApi.fetch,
       concurrency: 1,
     })
+
     await store.insert(order(1, { namedAtMs: Date.now() - 60_000 }), [])
     // With concurrency 1, the second charge is read back from the journal when its turn comes.
     for (const operationId of ['own-1', 'own-2'])
@@ -576,12 +616,15 @@ describe('leasing entries', () => {
 
   test('leases an entry again after an update, to the same owner, or after expiry', { tags: 'full' }, async () => {
     const store = journal()
+
     for (const number of [1, 2, 3]) await store.insert(order(number), [])
     expect((await take(store, 'a#1', { holdMs: 30_000 })).entries).toHaveLength(3)
     expect((await take(store, 'b#1')).entries).toEqual([])
+
     await store.replace(order(1, { version: 2 }))
     expect((await take(store, 'b#1')).entries).toEqual([order(1, { version: 2 })])
     expect((await take(store, 'a#1', { holdMs: 300 })).entries).toHaveLength(2)
+
     await new Promise((resolve) => setTimeout(resolve, 350))
     expect((await take(store, 'b#1')).entries).toHaveLength(3)
   })
@@ -597,16 +640,21 @@ describe('leasing entries', () => {
       claim: { owner: 'other#1', untilMs: nowMs + 20_000 },
     } as JournalEntry
     const strange = order(5, { kind: 'usage' })
+
     for (const entry of [due, later, planned, claimed, strange]) await store.insert(entry, [])
     const names = async (how: Taking['due'], owner: string): Promise<string[]> =>
       (await take(store, owner, { due: how, holdMs: 1 })).entries.map(({ operationId }) => operationId)
     expect(await names('planned', 'a#1')).toEqual(['order-1'])
+
     await new Promise((resolve) => setTimeout(resolve, 20))
     expect(await names('not-before', 'b#1')).toEqual(['order-1', 'order-3'])
+
     await new Promise((resolve) => setTimeout(resolve, 20))
     expect(await names('any', 'c#1')).toEqual(['order-1', 'order-2', 'order-3'])
+
     const { left } = await take(store, 'd#1', { due: 'planned' })
     expect(left?.strange).toBe(1)
+
     await new Promise((resolve) => setTimeout(resolve, 20))
     const after = await take(store, 'e#1', { due: 'planned' })
     expect(after.left?.nextAtMs).toBe(nowMs + 20_000)
@@ -614,6 +662,7 @@ describe('leasing entries', () => {
 
   test('immediately takes over the leases of a dead process on this machine', async () => {
     const store = journal()
+
     await store.insert(order(1), [])
     const gone = store.owner.replace(/\/\d+\//, '/4194305/')
     expect(await store.isGone(gone)).toBe(true)
@@ -634,8 +683,10 @@ describe('leasing entries', () => {
         () => kinds,
         () => (calls += 1),
       )
+
       await new Promise((resolve) => setTimeout(resolve, 100))
       expect(calls).toBe(0)
+
       await journal().insert(order(1), [])
       await vi.waitFor(() => expect(calls).toBeGreaterThan(0), { timeout: 5000 })
       await take(store, 'a#1')
@@ -661,6 +712,7 @@ test.runIf(isOurServer && canMountDisk())(
     execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=8m', 'tmpfs', disk])
     const pool = poolOf({ connectionString: own.url, options: '-c default_tablespace=small' })
     pool.on('error', () => {})
+
     try {
       execFileSync('chown', ['postgres', disk])
       const maker = poolOf({ connectionString: own.url })
@@ -729,8 +781,10 @@ async function roomIn(place: string): Promise<number> {
 
 test("corrects a wrong local clock to the database server's time", async () => {
   const store = journal()
+
   await store.clock?.look()
   expect(Math.abs((store.clock?.atMs(Date.now()) ?? 0) - Date.now())).toBeLessThan(100)
+
   const real = Date.now
   vi.spyOn(Date, 'now').mockImplementation(() => real() + 3_600_000)
   try {
@@ -810,6 +864,7 @@ describe('session settings', () => {
     const options =
       '-c synchronous_commit=off -c lock_timeout=7s -c statement_timeout=61s -c search_path=elsewhere -c idle_in_transaction_session_timeout=62s'
     const pool = poolOf({ max: 1, options })
+
     const before = await settingsOf(pool)
     const store = journal({ pool })
     const taking: Taking = { owner: 'a#1', most: 9, holdMs: 1, kinds: ['charge'], due: 'any', sinceMs: 0 }
@@ -843,6 +898,7 @@ describe('session settings', () => {
   test("does not change the settings of the caller's transaction", async () => {
     const pool = poolOf({ options: '-c synchronous_commit=off -c lock_timeout=7s' })
     const store = journal({ pool })
+
     await store.countOpen()
     const transaction = await pool.connect()
     try {
@@ -875,6 +931,7 @@ async function listOf(
 
 test('every statement uses an index on a table with 200,000 final entries', { tags: 'long' }, async () => {
   const store = journal()
+
   await store.insert(order(0), [])
   await store.insert(order(1, { state: 'unknown' }), [])
   const columns = 'subject_id, nth, place_id, endpoint, version, scope, subject, operation_id, named_at_ms, entry'
@@ -931,6 +988,7 @@ test('every statement uses an index on a table with 200,000 final entries', { ta
   ]
   // Fails when a new statement is missing from the list above.
   expect(explained.map(([name]) => name)).toEqual(expect.arrayContaining(Object.keys(sql)))
+
   // Check the plans both without and with table statistics.
   for (const step of ['SELECT 1', `VACUUM ANALYZE ${schema}.billonce_entries`]) {
     await admin.query(step)
@@ -957,6 +1015,7 @@ test('every statement uses an index on a table with 200,000 final entries', { ta
 
 test('polls and listings use the partial indexes even with stale planner statistics', { tags: 'full' }, async () => {
   const store = journal()
+
   await store.insert(order(0), [])
   const columns =
     'subject_id, nth, place_id, endpoint, key, version, scope, kind, subject, operation_id, named_at_ms, is_lean, entry'
@@ -988,6 +1047,7 @@ test('polls and listings use the partial indexes even with stale planner statist
 describe('single writes and stored procedures', () => {
   test('writes nothing if synchronous_commit cannot be turned on', async () => {
     await journal().insert(order(1), [])
+
     await admin.query(
       `CREATE FUNCTION ${schema}.set_config(text, text, boolean) RETURNS text LANGUAGE sql AS $$SELECT 'off'$$`,
     )
@@ -1092,6 +1152,7 @@ describe('single writes and stored procedures', () => {
 
   test('does not cache a sequential scan plan while the table is small', async () => {
     const { pool, store } = watched()
+
     await beginAndSettle(store, 0)
     await admin.query(`VACUUM ANALYZE ${schema}.billonce_entries`)
     const scans = async (): Promise<unknown> =>

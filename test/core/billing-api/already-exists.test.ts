@@ -19,12 +19,14 @@ const existsAfterLost = (code: number): readonly Fault[] => [
 
 test.each([400, 409, 422])('treats a %i "already exists" as success for usage', async (code) => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: existsAfterLost(code) } })
+
   const outcome = await settled(billing.recordUsage(usage, order))
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, receipt: { id: outcome.key } })
   expect(await settled(anotherClient().recordUsage(usage, order))).toMatchObject({
     status: 'succeeded',
     source: 'journal',
   })
+
   // A webhook that later brings the server's own ID is not a contradiction.
   const receipt = { id: 'us_000001', quantity: 3 }
   const heard = recordEvidence(billing, { kind: 'usage', ...order }, { source: 'webhook', found: 'applied', receipt })
@@ -58,9 +60,11 @@ test.each([
         },
       },
     })
+
     const outcome = await settled(world.billing.charge(coffee, order))
     expect(outcome).toMatchObject(expected)
     expect(asked[0]).toBe(`${BASE_URL}v1/operations/${outcome.key}`)
+
     // Whatever the look-up returned, the charge is not sent again.
     const stop = world.anotherClient().start()
     await advanceTime(2 * HOUR_MS)

@@ -193,14 +193,17 @@ describe('responses', () => {
   ])('stops after %j, which is not understood', async (success, read) => {
     const { billing, server, charge } = setUpApi({ read })
     server.success = success
+
     const outcome = await charge()
     expect(outcome).toMatchObject({
       delivery: 'ended',
       reason: 'receipt-differs',
       hint: expect.stringContaining('read'),
     })
+
     await settled(billing.resume())
     expect([server.requests.length, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
+
     await recordEvidence(billing, outcome, { source: 'webhook', found: 'applied', receipt: { id: '7' } })
     expect((await charge()).status).toBe('succeeded')
   })
@@ -226,7 +229,9 @@ describe('responses', () => {
       { lookUp: { path: (about) => `/payments/${about.key}` } },
       async (_url, init) => toResponse(init?.method === 'GET' ? found : [202, { state: 'processing' }]),
     )
+
     expect(await charge()).toMatchObject({ status: 'accepted', progress: 'processing' })
+
     await settled(reconcile(billing))
     expect((await charge()).status).toBe(status)
   })
@@ -254,6 +259,7 @@ describe('rejections', () => {
       server.refusal = undefined
       return await charge({}, 2)
     }
+
     expect((await retry(true)).status).toBe('succeeded')
     await expect(retry(false)).rejects.toThrow('checksKeyFirst')
   })
@@ -277,6 +283,7 @@ describe('rejections', () => {
       await settled(billing.close())
       return billedAtMs - beganAtMs
     }
+
     expect(await measureDelayMs(200)).toBe(await measureDelayMs(402))
   })
 
@@ -303,6 +310,7 @@ describe('jsonWrite', () => {
   ])('reads the status %s as %s', async (status, expected) => {
     const server = new OwnServer(key, [201, { id: 1, status }])
     const { billing } = setUp({ client: { fetch: server.fetch } })
+
     for (const soldAt of [new Date(0), new Date(1)]) {
       const outcome = await settled(
         billing.write(sale, { till: 'a/b', soldAt }, { ...order, volatileFields: ['soldAt'] }),
@@ -333,6 +341,7 @@ describe('jsonWrite', () => {
       credentials,
     })
     server.losses = 1
+
     for (const scope of ['a', 'b', 'a']) {
       const state = await settled(createOperationStore(tenants.client(scope), sale, order).start({ till: 'front' }))
       expect(state).toMatchObject({ outcome: { status: 'succeeded' } })
@@ -345,9 +354,12 @@ describe('jsonWrite', () => {
 describe('URLs', () => {
   test('a page can pass a path as baseUrl, and paths may start with a slash', async () => {
     expect(() => setUp({ client: { baseUrl: '/api' } })).toThrow('in a browser')
+
     vi.stubGlobal('location', new URL('https://shop.test/cart/7?a#b'))
+
     for (const baseUrl of ['//other.test', '/\\other.test', 'api'])
       expect(() => setUp({ client: { baseUrl } })).toThrow('baseUrl')
+
     const server = new OwnServer(key, [200, { id: 1 }])
     const { billing } = setUp({
       client: { baseUrl: '/api', fetch: server.fetch, dialect: standard({ paths: { charge: '/pay' } }) },

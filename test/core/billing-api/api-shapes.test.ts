@@ -158,9 +158,11 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
       test('bills once through lost responses and a restart', async () => {
         const { server, billing, anotherClient } = setUpShape(place, false, 2)
         server.losses = 2
+
         const { status, key } = await call(billing)
         await settled(billing.close())
         expect([status, (await settled(anotherClient().resume())).succeeded, server.effects]).toEqual(['unknown', 1, 1])
+
         const [method, path, fields] = request
         const body = 'field' in place ? { ...fields, requestId: key } : fields
         const headers = ['accept', 'authorization', 'content-type', ...('header' in place ? ['x-request-id'] : [])]
@@ -181,7 +183,9 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
         const { server, billing } = setUpShape(place, true)
         Object.assign(server, { refusal, losses: 1 })
         const quietAtMs = Date.now() + 120_000
+
         expect((await call(billing)).status).toBe('unknown')
+
         await advanceTime(quietAtMs - Date.now())
         const { status } = await call(billing)
         server.refusal = undefined
@@ -195,10 +199,12 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
   test('is rejected after one request', async () => {
     const { server, billing } = setUpShape('none')
     server.refusal = refusal
+
     expect(await call(billing)).toMatchObject({
       status: 'rejected',
       rejection: { status: refusal[0], reply: refusal[1] },
     })
+
     await settled(billing.resume())
     expect(server.requests).toHaveLength(1)
   })

@@ -112,6 +112,7 @@ describe('Apollo Server', () => {
       }),
     })
     wallet.credits = 10
+
     expect(await spend('a')).toMatchObject({ reason: 'unauthorized' })
     expect([await billing.resume(), wallet.credits]).toMatchObject([{ succeeded: 1 }, 9])
   })
@@ -132,6 +133,7 @@ test("tRPC's 500 for a plain throw is a rejection or is retried, by its message"
       if (!wallet.spend(input.key)) throw new Error('Not enough credits')
       return { left: wallet.credits }
     })
+
   const { url } = await listen(express().use(createExpressMiddleware({ router: router({ spend }) })))
   const client = connect(url, {
     key: { field: 'key' },
@@ -142,6 +144,7 @@ test("tRPC's 500 for a plain throw is a rejection or is retried, by its message"
       status === 500 && json.error.message === 'Not enough credits' ? 402 : undefined,
   })
   await expectRejectionsToBeFinal(wallet, client)
+
   wallet.failures = 1
   expect(await client.spend('e')).toMatchObject({ status: 'succeeded', attempts: 2, receipt: { balance: 8 } })
 })

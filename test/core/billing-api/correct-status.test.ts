@@ -107,6 +107,7 @@ describe('what it returns', () => {
           events: world.events.map((event) => ({ ...event, atMs: 0, nextAttemptAtMs: 0, windowEndsAtMs: 0 })),
         }
       }
+
       const corrected = await run(201, { correctStatus: ({ json }) => (json.error ? status : undefined) })
       expect(corrected).toEqual(await run(status, {}))
     },
@@ -197,6 +198,7 @@ describe('histories', () => {
       await settled(billing.resume())
       return fetch.mock.calls.length
     }
+
     expect(await countBilled()).toBe(billedWithout)
     expect(await countBilled(({ text }) => (text.includes('Not enough credits') ? 402 : undefined))).toBe(0)
   })
@@ -212,6 +214,7 @@ describe('histories', () => {
     const correctStatus: CorrectStatus = ({ json }) => (json.error === 'database' ? 500 : undefined)
     const { billing } = setUpApi([], { correctStatus, writes: { usage: { read: readSuccess } } }, { fetch })
     const stop = billing.start()
+
     for (let count = 0; count < 100; count += 1) {
       await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: `e-${count}`, background: true }))
       await advanceTime(500)

@@ -14,12 +14,14 @@ test.each(['failed', 'declined', 'canceled', 'voided'])(
     const answers = (async () =>
       Response.json({ id: 'ch_1', amount: coffee.amount, currency: coffee.currency, status: word })) as typeof fetch
     const { billing } = setUp({ client: { fetch: answers } })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'unknown',
       delivery: 'ended',
       reason: 'receipt-differs',
       receipt: { id: 'ch_1', status: word },
     })
+
     const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1', status: word } } as const
     await expect(settled(recordEvidence(billing, ref, evidence))).rejects.toMatchObject({
       code: 'ERR_INVALID_INPUT',

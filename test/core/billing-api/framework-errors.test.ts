@@ -40,6 +40,7 @@ const BODIES: [string, Body, string | undefined][] = [
 describe.each(BODIES)('%s', (_, body, message) => {
   test.each([400, 402, 422])('reports a %i as rejected without retrying', async (code) => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { body })] } })
+
     const outcome = await settled(billing.charge(coffee, order))
     const kind = code === 402 ? 'declined' : 'invalid'
     expect(outcome).toMatchObject({
@@ -47,6 +48,7 @@ describe.each(BODIES)('%s', (_, body, message) => {
       rejection: { kind, status: code, behindKey: false, reply: body },
     })
     expect(outcome.status === 'rejected' && outcome.rejection.message).toBe(message)
+
     await settled(billing.resume())
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
@@ -60,6 +62,7 @@ test.each([400, 402, 422])(
       fakeApi: { faults: [loseResponse({ attempt: 1 }), rejection] },
       client: { dialect: standard({ recordedRefusals: { charge: [400, 402, 422] } }) },
     })
+
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({ status: 'unknown', reason: 'refused-unproven', attempts: 2 })
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })

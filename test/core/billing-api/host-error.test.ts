@@ -108,6 +108,7 @@ test.each([
 test('keeps a write without a key for days', async () => {
   const { host, billed, billing } = setUpHost({ dialect: standard({ withoutKey: ['usage'] }), operationIds: 'local' })
   host.respond = disabled
+
   await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, order))
   for (let day = 1; day <= 3; day += 1) {
     await advanceTime(DAY_MS)
@@ -123,6 +124,7 @@ test("does not hand it to a look-up's read", async () => {
   const lookUp = { path: () => 'find', misses: 1, delayMs: 0, read }
   const { host, billing, charge } = setUpHost({ dialect: { ...custom, lookUp } })
   Object.assign(host, { respond: disabled, losesResponse: true })
+
   await charge()
   await advanceTime(DAY_MS)
   expect((await settled(billing.resume())).lookUps).toMatchObject({ unsettled: 1 })
@@ -140,11 +142,13 @@ test.each([
   server.faults = [disabled(), challenge()]
   const { billing } = setUp({ client: { dialect, fetch: fetchInBatches(dialect.batches, { fetch: server.fetch }) } })
   const usage = { meter: 'chat', quantity: 3, customer: 'c1' }
+
   const outcomes = await settled(
     Promise.all(['a', 'b'].map((operationId) => billing.recordUsage(usage, { operationId }))),
   )
   expect([outcomes.map(({ status }) => status), server.requests.length]).toEqual([['deferred', 'deferred'], 1])
   expect(await settled(billing.resume())).toMatchObject({ succeeded: 0 })
+
   await settled(billing.resume())
   expect(server.sum).toBe(6)
 })

@@ -83,6 +83,7 @@ test('reports a blocked origin if the preflight gets a 403', async () => {
     })
     response.end()
   })
+
   expect(report).toMatchObject({ ok: false, originAllowed: 'no' })
 })
 
@@ -95,6 +96,7 @@ test('reports error responses that lack CORS headers', async () => {
     })
     return response.end()
   })
+
   expect(report).toMatchObject({ ok: false, originAllowed: 'no', headersAllowed: all })
   expect(report.advice).toEqual([expect.stringMatching(`even a .*405.*Access-Control-Allow-Origin: ${origin}$`)])
 })
@@ -109,12 +111,14 @@ test('reports a redirected preflight, whatever its headers allow', async () => {
     })
     response.end()
   })
+
   expect(report).toMatchObject({ ok: false, originAllowed: 'no', advice: [expect.stringContaining('redirect')] })
 })
 
 test('reports an http baseUrl for an https page as mixed content, except for loopback', async () => {
   const asking = (baseUrl: string, of = origin) =>
     probeServer({ baseUrl, origin: of, fetch: () => Promise.resolve(new Response()) })
+
   expect(await asking('http://api.example')).toMatchObject({
     ok: false,
     advice: [expect.stringContaining('to an http URL')],
@@ -127,6 +131,7 @@ test('reports an http baseUrl for an https page as mixed content, except for loo
 
 test('sends only a GET and a browser-style preflight', async () => {
   const seen: unknown[] = []
+
   await answering(
     ({ headers, method, url }, response) => {
       seen.push([method, url, headers.origin, headers['access-control-request-headers'], headers['idempotency-key']])
@@ -176,6 +181,7 @@ test.each<[string, object]>([
     sent += 1
     return Promise.resolve(new Response())
   }
+
   const error: unknown = await probeServer({ baseUrl: 'https://api.example.com', origin, fetch, ...options }).catch(
     (thrown: unknown) => thrown,
   )

@@ -31,9 +31,11 @@ test.each(Object.entries(replies))(
   'returns the client_secret of a %s outcome to the caller, and never stores or emits it',
   async (expected, [code, body]) => {
     const { billing, anotherClient, journal, events } = setUp({ fakeApi: { faults: [status(code, { body })] } })
+
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome.status).toBe(expected)
     expect(JSON.stringify(outcome)).toContain(SECRET)
+
     const kept = {
       events,
       journal: await journal.list({}, 10),
@@ -50,6 +52,7 @@ test.each(Object.entries(replies))(
 test('attaches the outcome to the error of unwrap(), but prints neither secrets nor the operationId', async () => {
   const [code, body] = replies.accepted
   const { billing } = setUp({ fakeApi: { faults: [status(code, { body })] } })
+
   const outcome = await settled(billing.charge(coffee, order))
   const error = errorOf(outcome)
   for (const text of [inspect(error, { depth: 9 }), JSON.stringify(error), String(error), error.stack]) {
@@ -62,6 +65,7 @@ test('attaches the outcome to the error of unwrap(), but prints neither secrets 
 
 test('keeps the operationId out of errors, because it may be an email address', async () => {
   const { billing } = setUp()
+
   await settled(billing.charge(coffee, order))
   for (const meter of ['exports', 'imports']) await settled(billing.recordUsage({ meter, quantity: 1 }, order))
   const refused = await settled(

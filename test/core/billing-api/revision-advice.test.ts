@@ -24,6 +24,7 @@ test.each<[string, Dialect | undefined, number, string | undefined]>([
   server.refusal = [status, { message: 'No' }]
   const { billing } = setUp({ client: { dialect, fetch: server.fetch } })
   const charge = (operationId: string, revision: number) => settled(billing.charge(coffee, { operationId, revision }))
+
   const rejected = await charge('rejected', 1)
   server.losses = 1
   await charge('lost', 1)

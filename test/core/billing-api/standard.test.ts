@@ -483,6 +483,7 @@ describe('rejections', () => {
       readReceipt: () => undefined,
     })
     const ask = { definition, key: 'key_1', expected: {} }
+
     expect(rejectionOf(reply(422, { body: error('no') }), {}, ask)).toMatchObject({ behindKey: false })
     expect(standard({ paths: {} }).encode(definition, {}, 'order-1').path).toBe('v1/x')
   })
@@ -525,10 +526,12 @@ describe('receipts', () => {
   test('returns integers beyond 2^53 - 1 as exact strings', () => {
     const body =
       '{"id":"ch_1","amount":5000,"currency":"usd","network":{"trace":1234567890123456789},"seq":9007199254740993}'
+
     expect(classify(reply(200, { body }))).toMatchObject({
       kind: 'succeeded',
       receipt: { amount: 5000, reply: { network: { trace: '1234567890123456789' }, seq: '9007199254740993' } },
     })
+
     const credits = { definition: creditsWrite as AnyWriteDefinition, key: 'key_1', expected: {} }
     expect(classify(reply(200, { body: '{"id":"cr_1","balance":9007199254740993}' }), {}, credits)).toMatchObject({
       receipt: { balance: '9007199254740993' },
@@ -558,6 +561,7 @@ describe('receipts', () => {
         throw new TypeError('undefined is not an object')
       },
     }
+
     for (const definition of [throwing, { ...charge, readReceipt: () => undefined }])
       expect(classify(reply(200, { body: good }), {}, { ...asked, definition })).toEqual({
         kind: 'unclear',
@@ -672,6 +676,7 @@ describe('Retry-After', () => {
       expect(classify(reply(status, { ...sent, headers: { 'retry-after': value, date: DATE } }))).toMatchObject({
         retryAfterMs,
       })
+
     expect(classify(reply(status, sent))).not.toHaveProperty('retryAfterMs')
   })
 })
@@ -686,6 +691,7 @@ describe('response details for outcomes and logs', () => {
     })
     expect(getResponseFacts(reply(500, { headers: { 'x-request-id': 'r' } }))).toEqual({ status: 500, requestId: 'r' })
     expect(getResponseFacts({ kind: 'lost', why: 'timeout' })).toEqual({})
+
     const networkCode = 'ECONNREFUSED'
     expect(getResponseFacts({ kind: 'lost', why: 'network', networkCode })).toEqual({ networkCode })
   })
@@ -710,6 +716,7 @@ describe('the request', () => {
     [creditsWrite, 'v1/credits/consume'],
   ])('encodes the parameters as JSON, and applies the paths option (%#)', (definition, path) => {
     const { kind } = definition
+
     expect(standard().encode(definition, { b: 1, a: 'é' }, 'order-1')).toEqual({
       body: '{"a":"é","b":1}',
       contentType: 'application/json',
@@ -731,6 +738,7 @@ describe('the request', () => {
 describe('the options of standard()', () => {
   test('has the documented defaults', () => {
     const dialect = standard()
+
     expect(dialect).toMatchObject({
       name: 'standard',
       version: 1,
@@ -758,6 +766,7 @@ describe('the options of standard()', () => {
       repeats: { usage: ['meter'] },
       acceptanceMs: { usage: 3_600_000 },
     })
+
     expect(dialect).toMatchObject({
       windowMarginMs: 0,
       keyLimits: { minLength: 1, maxLength: 45 },

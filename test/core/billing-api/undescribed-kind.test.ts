@@ -48,6 +48,7 @@ test.each<[string, BillingClientOptions['dialect']]>([
   ['beside standard()', [older, standard()]],
 ])('start() and resume() leave the entry alone, with the dialect %s', async (_, dialect) => {
   const { billing, anotherClient, server, fetch, queue } = setUpVersions()
+
   await queue()
   const old = anotherClient({ dialect })
   const listener = vi.fn()
@@ -64,12 +65,14 @@ test.each<[string, BillingClientOptions['dialect']]>([
 
 test('tenants leave the entry alone', async () => {
   const { journal, fetch, queue } = setUpVersions()
+
   await queue()
   const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
   const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch, dialect: older, credentials })
   tenants.start()
   await advanceTime(120_000)
   expect(await settled(tenants.resume())).toMatchObject({ total: 1, waiting: 1 })
+
   await settled(tenants.close())
   expect(fetch).not.toHaveBeenCalled()
 })
@@ -85,9 +88,11 @@ test('a call does not send the entry, even if its first dialect has the kind', a
 test('does not look the entry up', async () => {
   const { billing, anotherClient, server, fetch } = setUpVersions()
   server.losses = Infinity
+
   await settled(billing.charge(coffee, order))
   await advanceTime(2 * 86_400_000)
   expect(await settled(billing.resume())).toMatchObject({ unknown: 1 })
+
   fetch.mockClear()
   const old = anotherClient({ dialect: older })
   await settled(old.resume())
@@ -96,6 +101,7 @@ test('does not look the entry up', async () => {
 
 test('retryAll skips the entry', async () => {
   const { billing, anotherClient, fetch, queue } = setUpVersions()
+
   await queue()
   await advanceTime(2 * 86_400_000)
   await settled(billing.resume())
@@ -117,6 +123,7 @@ test('does not lease a kind that none of its dialects describes', async () => {
 
 test('does not renew the lease of an entry that it cannot send', async () => {
   const { billing, anotherClient, server, queue } = setUpVersions(createLeasingJournal().journal)
+
   await queue()
   const stopOld = anotherClient({ dialect: [older, standard()] }).start()
   await advanceTime(5000)
@@ -132,6 +139,7 @@ test.each<[string, Dialect, BillingClientOptions['dialect']]>([
   ['a wrapper with its own encode', newer, { ...older, encode: (...args) => newer.encode(...args) }],
 ])('still sends that kind for %s', async (_, stored, dialect) => {
   const { anotherClient, server, queue } = setUpVersions(createLeasingJournal().journal)
+
   await queue({ dialect: stored })
   server.success = [200, { id: 'ch_1' }]
   const old = anotherClient({ dialect })

@@ -25,11 +25,13 @@ test.each([
 
 test('rejects an unknown currency unless anyCurrency is set', async () => {
   const strict = setUp()
+
   for (const currency of ['XQQ', 'usdt', 'Us', 'EURO', '', 'eU1', 'Usd']) {
     const asked = strict.billing.charge({ amount: 1, currency }, order)
     await expect(asked, currency).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'currency' })
   }
   expect(strict.fakeApi.ledger.requests).toHaveLength(0)
+
   const free = setUp({ client: { anyCurrency: true } })
   expect(await settled(free.billing.charge({ amount: 5, currency: 'xqq' }, order))).toMatchObject({
     status: 'succeeded',
@@ -66,6 +68,7 @@ describe('invalid amounts', () => {
       billing.charge({ amount, currency: 'eur' } as ChargeParams, { ...order, background: true }),
       billing.consumeCredits({ amount } as CreditsParams, order),
     ]
+
     for (const call of calls) {
       const error: unknown = await call.catch((thrown: unknown) => thrown)
       expect(error).toBeInstanceOf(InvalidInputError)
@@ -123,6 +126,7 @@ test('keeps a 19-digit number from the response, also when read from the journal
     status: 'succeeded',
     receipt: { id: 'cr_1', balance: '1234567890123456789', reply: { other: '9007199254740993', e: '1e400' } },
   }
+
   expect(await settled(billing.consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
   expect(await settled(anotherClient().consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
 })
@@ -194,6 +198,7 @@ describe('event times', () => {
   test('sends occurredAt only if it is given', async () => {
     const { billing, fakeApi } = setUp()
     const at = new Date(Date.now())
+
     await settled(billing.recordUsage({ ...usage, occurredAt: at }, order))
     await settled(billing.recordUsage(usage, { operationId: 'order-2' }))
     expect(fakeApi.ledger.requests.map((request) => JSON.parse(request.body) as object)).toEqual([
@@ -205,6 +210,7 @@ describe('event times', () => {
   test('treats a Date and a string for the same instant as one operation', async () => {
     const { billing, fakeApi } = setUp()
     const at = Math.floor(Date.now() / 1000) * 1000
+
     await settled(billing.recordUsage({ ...usage, occurredAt: new Date(at) }, order))
     const text = new Date(at).toISOString().replace('.000Z', '+00:00')
     expect(await settled(billing.recordUsage({ ...usage, occurredAt: text }, order))).toMatchObject({
@@ -234,6 +240,7 @@ describe('event times', () => {
     async (which) => {
       const { billing, anotherClient, fakeApi } = setUp()
       const atMs = Date.now() - 24 * HOUR_MS
+
       const outcome = await settled(
         which === 'eventAtMs'
           ? billing.recordUsage(usage, { ...order, eventAtMs: atMs })
@@ -269,6 +276,7 @@ describe('event times', () => {
 
   test('rejects an invalid event time', async () => {
     const { billing } = setUp()
+
     await expect(billing.recordUsage(usage, { ...order, eventAtMs: 1_796_061_600 })).rejects.toThrow(
       'pass milliseconds',
     )

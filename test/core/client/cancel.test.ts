@@ -24,6 +24,7 @@ async function deferred(billing: BillingClient, params = coffee): Promise<Outcom
 describe('cancel()', () => {
   test('cancels a pending entry durably, so that no client sends it', async () => {
     const { billing, anotherClient, fakeApi, events } = setUp({ fakeApi: limited })
+
     const { key } = await deferred(billing)
     expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled', by: 'caller', key })
     expect(events).toContainEqual(expect.objectContaining({ type: 'state', from: 'pending', to: 'canceled' }))
@@ -33,6 +34,7 @@ describe('cancel()', () => {
       by: 'caller',
       source: 'journal',
     })
+
     const stop = anotherClient().start()
     await advanceTime(HOUR_MS)
     stop()
@@ -42,6 +44,7 @@ describe('cancel()', () => {
   test('ends a call that waits for the network within two seconds', async () => {
     const { billing, fakeApi } = setUp()
     vi.stubGlobal('navigator', { onLine: false })
+
     try {
       const waiting = billing.charge(coffee, order)
       await advanceTime(5000)
@@ -87,6 +90,7 @@ describe('cancel()', () => {
     'throws for an entry that is %s, and leaves it unchanged',
     async (_what, options, params, state) => {
       const { billing, journal } = setUp(options)
+
       const outcome = await settled(billing.charge(params as typeof coffee, order))
       const before = await journal.list({}, 10)
       const error: unknown = await billing.cancel(ref).catch((thrown: unknown) => thrown)
@@ -113,11 +117,13 @@ describe('cancel()', () => {
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '20' } })] },
     })
+
     await deferred(billing)
     const waiting = billing.charge(coffee, order)
     await advanceTime(1000)
     expect(await settled(anotherClient().cancel(ref))).toMatchObject({ status: 'canceled' })
     expect(await settled(waiting)).toMatchObject({ status: 'canceled', by: 'caller' })
+
     await advanceTime(60_000)
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
@@ -158,6 +164,7 @@ describe('cancel()', () => {
   test('throws a typed error and keeps the entry if the journal write fails', async () => {
     const inner = memoryJournal()
     const { billing, anotherClient } = setUp({ journal: inner, fakeApi: limited })
+
     await deferred(billing)
     const failing = interceptJournal(inner, (call, run) =>
       call.method === 'replace' ? Promise.reject(new Error('full')) : run(),
@@ -182,6 +189,7 @@ describe('calling a canceled operation again', () => {
 
   test('sends and stores new parameters with reopen: true', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: limited })
+
     const { key } = await deferred(billing)
     await settled(billing.cancel(ref))
     const dearer = { ...coffee, amount: 900 }
@@ -213,6 +221,7 @@ describe('calling a canceled operation again', () => {
 
   test('ignores reopen for an operation that is not canceled', async () => {
     const { billing, fakeApi } = setUp()
+
     await settled(billing.charge(coffee, { ...order, reopen: true }))
     expect(await settled(billing.charge(coffee, { ...order, reopen: true }))).toMatchObject({
       status: 'succeeded',
@@ -226,6 +235,7 @@ describe('calling a canceled operation again', () => {
 
   test('does not restart the expiry of an expired idempotency key', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: limited })
+
     await deferred(billing)
     await settled(billing.cancel(ref))
     await advanceTime(24 * HOUR_MS)
@@ -239,6 +249,7 @@ describe('calling a canceled operation again', () => {
 
   test('charges once if several callers reopen concurrently', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: limited })
+
     await deferred(billing)
     await settled(billing.cancel(ref))
     const again = { ...order, reopen: true }
@@ -260,8 +271,10 @@ describe('sendBeforeMs', () => {
     const { billing, anotherClient, fakeApi, events } = setUp({
       fakeApi: { faults: [status(429, { headers: { 'Retry-After': '7200' } })] },
     })
+
     const outcome = await deferred(billing)
     expect(outcome).toMatchObject({ sendBeforeAtMs: Date.now() + HOUR_MS })
+
     const stop = billing.start()
     await advanceTime(3 * HOUR_MS)
     stop()
@@ -318,6 +331,7 @@ describe('sendBeforeMs', () => {
         },
       },
     })
+
     expect(await settled(billing.charge(coffee, { ...order, sendBeforeMs: 2000 }))).toMatchObject({
       status: 'canceled',
       by: 'send-before',
@@ -337,6 +351,7 @@ describe('sendBeforeMs', () => {
 
   test('treats an expired charge the same whether or not it was already marked canceled', async () => {
     const answers = []
+
     for (const isSwept of [true, false]) {
       const { billing, anotherClient } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
       await deferred(billing)
@@ -354,6 +369,7 @@ describe('sendBeforeMs', () => {
 
   test('does not send an expired offline charge when the network returns', async () => {
     vi.stubGlobal('navigator', { onLine: false })
+
     try {
       const { billing, fakeApi } = setUp()
       await deferred(billing)

@@ -43,6 +43,7 @@ test('reuses the key if the journal is cleared between two calls', async () => {
 test('returns the receipt and charges once if the journal is cleared during the request', async () => {
   const { billing, fakeApi, clear, events } = openPage({ fakeApi: { faults: [delay(5000, { attempt: 1 })] } })
   const paying = billing.charge(coffee, order)
+
   await advanceTime(1000)
   clear()
   const paid = await settled(paying)
@@ -57,6 +58,7 @@ test('charges once if the journal is cleared after a lost response', async () =>
   Math.random = () => 0.5
   const { billing, fakeApi, clear } = openPage({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const paying = billing.charge(coffee, order)
+
   await advanceTime(1)
   clear()
   await expect(settled(paying)).rejects.toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
@@ -67,12 +69,14 @@ test('charges once if the journal is cleared after a lost response', async () =>
 test('background delivery sends new entries after the journal is cleared, without polling for the lost ones', async () => {
   const { billing, fakeApi, clear, countCalls } = openPage({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const stop = billing.start()
+
   await billing.charge(coffee, { ...order, background: true })
   await advanceTime(1)
   clear()
   const before = countCalls()
   await advanceTime(HOUR_MS)
   expect(countCalls() - before).toBeLessThan(1000)
+
   await billing.charge(coffee, { operationId: 'order-2', background: true })
   await advanceTime(HOUR_MS)
   stop()
@@ -83,6 +87,7 @@ test('background delivery sends new entries after the journal is cleared, withou
 test('does not resend an order with an expired key after the journal is cleared', async () => {
   const { billing, fakeApi, clear } = openPage()
   const eventAtMs = Date.now()
+
   await settled(billing.charge(coffee, { ...order, eventAtMs }))
   await advanceTime(48 * HOUR_MS)
   clear()

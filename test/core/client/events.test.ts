@@ -11,6 +11,7 @@ const order = { operationId: 'order-1' }
 
 test('emits each step of a charge with a lost response, in order', async () => {
   const { billing, events } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
   const { key } = await settled(billing.charge(coffee, order))
   const steps = events.filter(
     ({ type }) => type === 'state' || type === 'retry-scheduled' || type.startsWith('attempt-'),
@@ -49,6 +50,7 @@ test('emits a state change only after it is stored', async () => {
   billing.subscribe((event) => {
     if (event.type === 'state') told.push(event.to)
   })
+
   await settled(billing.charge(coffee, order))
   expect(told).toEqual(['sending', 'succeeded'])
 })
@@ -60,6 +62,7 @@ test('a throwing listener affects neither the call nor other listeners', async (
     throw new Error('observer')
   })
   billing.subscribe((event) => heard.push(event))
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
   expect(heard.length).toBeGreaterThan(4)
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -75,8 +78,10 @@ test('a listener may charge, close or unsubscribe from inside the callback', asy
       inner.push(billing.charge(coffee, { operationId: 'order-2' }))
     stop()
   })
+
   await settled(billing.charge(coffee, order))
   expect(calls).toBe(1)
+
   await settled(Promise.all(inner))
   const other: Promise<unknown>[] = []
   billing.subscribe((event) => {
@@ -94,12 +99,15 @@ test('unsubscribes each subscription separately, even for the same listener', as
     if (event.type === 'attempt-began') heard += 1
   }
   const [first, second] = [billing.subscribe(listener), billing.subscribe(listener)]
+
   await settled(billing.charge(coffee, order))
   expect(heard).toBe(2)
+
   first()
   first()
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
   expect(heard).toBe(3)
+
   second()
   await settled(billing.charge(coffee, { operationId: 'order-3' }))
   expect(heard).toBe(3)
@@ -151,6 +159,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
     metadata: { note: 'metadata-secret' },
   }
   const stops = clients.map((client) => client.start())
+
   for (let number = 1; number <= 10; number += 1) {
     for (const [index, client] of clients.entries()) {
       const operationId = `operation-secret-${number}-${index}`
@@ -169,6 +178,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
   await advanceTime(3_600_000)
   for (const stop of stops) stop()
   expect(new Set(events.map((event) => event.type)).size).toBeGreaterThanOrEqual(5)
+
   const told = JSON.stringify(events)
   for (const secret of secrets) expect(told).not.toContain(secret)
   expect(told).not.toContain('scope-secret')
@@ -180,6 +190,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
 test('errors and outcomes contain no credentials, and errors no body', async () => {
   const world = setUp({ client: { credentials: { authorization: 'Bearer secret-token' } } })
   const private1 = { ...coffee, description: 'description-secret' }
+
   await settled(world.billing.charge(private1, order))
   const failing = world.anotherClient({
     journal: interceptJournal(world.journal, () => Promise.reject(createJournalError())),
@@ -208,6 +219,7 @@ test('emits "held" only after the reason is stored in the journal', async () => 
     if (event.type === 'attempt-ended') vi.stubGlobal('navigator', { onLine: false })
     if (event.type === 'held') read.push(billing.find({ kind: 'charge', ...order }))
   })
+
   await settled(billing.charge(coffee, order))
   vi.unstubAllGlobals()
   expect(await Promise.all(read)).toEqual([expect.objectContaining({ status: 'unknown', reason: 'offline' })])

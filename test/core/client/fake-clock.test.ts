@@ -15,6 +15,7 @@ describe.each([0, 1000, 60 * 86_400_000])('with a clock at %d ms', (nowMs) => {
   test('accepts occurredAt and eventAtMs', async () => {
     vi.setSystemTime(nowMs)
     const { billing, fakeApi } = setUp()
+
     await settled(billing.charge(coffee, { operationId: 'order-1', eventAtMs: nowMs }))
     await settled(billing.charge(coffee, { operationId: 'order-2', eventAtMs: nowMs - 60_000 }))
     await settled(billing.recordUsage({ ...usage, occurredAt: new Date(nowMs) }, { operationId: 'job-1' }))
@@ -42,6 +43,7 @@ describe.each([0, 1000, 60 * 86_400_000])('with a clock at %d ms', (nowMs) => {
 test.each(['1999-12-31', '2026-11-30'])('rejects seconds and microseconds with a clock at %s', async (day) => {
   vi.setSystemTime(day)
   const { billing, fakeApi } = setUp()
+
   for (const [atMs, cause] of [
     [Date.now() / 1000, 'as if in seconds'],
     [Date.now() * 1000, 'as if in microseconds'],

@@ -12,6 +12,7 @@ const order = { operationId: 'order-1' }
 
 test('find returns the outcome by operation ID or key, and undefined if there is none', async () => {
   const { billing, anotherClient } = setUp()
+
   const outcome = await settled(billing.charge(coffee, order))
   const expected = { status: 'succeeded', key: outcome.key, source: 'journal', receipt: { id: 'ch_000001' } }
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject(expected)
@@ -24,6 +25,7 @@ test('find returns the outcome by operation ID or key, and undefined if there is
 
 test('find throws and lists the meters if an operation ID is ambiguous', async () => {
   const { billing } = setUp()
+
   for (const meter of ['exports', 'imports']) {
     await settled(billing.recordUsage({ meter, quantity: 1 }, { operationId: 'job-7' }))
   }
@@ -39,6 +41,7 @@ test('find throws and lists the meters if an operation ID is ambiguous', async (
 test('find returns the matching outcome for each entry state', async () => {
   const { billing, fakeApi } = setUp({ client: { retry: { maxAttempts: 1 } } })
   const name = (operationId: string): { kind: string; operationId: string } => ({ kind: 'charge', operationId })
+
   await settled(billing.charge(coffee, { operationId: 'succeeded' }))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'rejected' }))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'accepted' }))
@@ -58,6 +61,7 @@ test('find returns the matching outcome for each entry state', async () => {
 test('entries lists all entries of the scope, oldest first, across pages', async () => {
   const { billing, anotherClient } = setUp()
   const other = anotherClient({ scope: 'other/test' })
+
   await settled(other.charge(coffee, { operationId: 'not-mine' }))
   for (let number = 1; number <= 230; number += 1) {
     await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: `job-${number}` }))
@@ -69,6 +73,7 @@ test('entries lists all entries of the scope, oldest first, across pages', async
 
 test('entries combines filters for kind, operation ID and state', async () => {
   const { billing, fakeApi } = setUp({ client: { retry: { maxAttempts: 1 } } })
+
   await settled(billing.charge(coffee, order))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'order-2' }))
   await settled(billing.consumeCredits({ amount: 1 }, order))
@@ -89,6 +94,7 @@ test('an entry view has the details for support, but no body or credentials', as
     client: { credentials: { authorization: 'Bearer secret-token' } },
     fakeApi: { faults: [status(503, { attempt: 1, headers: { 'X-Request-Id': 'req_1' } })] },
   })
+
   const outcome = await settled(billing.charge({ ...coffee, description: 'very private' }, order))
   const [view] = await listAllEntries(billing)
   expect(view).toMatchObject({
@@ -106,6 +112,7 @@ test('an entry view has the details for support, but no body or credentials', as
       { number: 2, status: 200, result: 'succeeded' },
     ],
   })
+
   const { outcome: inside, ...rest } = view!
   expect(JSON.stringify(rest)).not.toMatch(/very private|secret-token|cus_1/)
   expect(inside).toEqual({ ...outcome, source: 'journal' })
@@ -113,6 +120,7 @@ test('an entry view has the details for support, but no body or credentials', as
 
 test('mutating a returned outcome does not change the journal', async () => {
   const { billing } = setUp()
+
   const outcome = await settled(billing.charge(coffee, order))
   if (outcome.status !== 'succeeded') throw new Error('not succeeded')
   ;(outcome.receipt as { id: string }).id = 'changed'
@@ -133,6 +141,7 @@ test('find works during another call and sends nothing', async () => {
 
 test('find rejects an invalid reference', async () => {
   const { billing } = setUp()
+
   for (const ref of [
     {},
     { kind: 'charge' },
@@ -155,6 +164,7 @@ test('entries rejects a misspelled state or filter', async () => {
 
 test('throws a typed error and emits an event if the journal cannot be read', async () => {
   const world = setUp()
+
   await settled(world.billing.charge(coffee, order))
   const billing = world.anotherClient({
     journal: interceptJournal(world.journal, () => Promise.reject(createJournalError())),

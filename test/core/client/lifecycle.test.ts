@@ -51,11 +51,13 @@ describe('close()', () => {
   test('waits for the attempt in flight, stores its result and starts no other', async () => {
     const { billing, fakeApi, anotherClient } = setUp({ fakeApi: { faults: [delay(5000, { attempt: 1 })] } })
     const asked = billing.charge(coffee, order)
+
     await advanceTime(1000)
     let isClosed = false
     const closed = billing.close().then(() => (isClosed = true))
     await advanceTime(3000)
     expect(isClosed).toBe(false)
+
     await settled(closed)
     expect(await settled(asked)).toMatchObject({ status: 'succeeded' })
     expect(await anotherClient().find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })
@@ -67,11 +69,13 @@ describe('close()', () => {
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '30' } })] },
     })
     const asked = billing.charge(coffee, order)
+
     await advanceTime(1000)
     const at = performance.now()
     await settled(billing.close())
     expect(await settled(asked)).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
     expect(performance.now()).toBe(at)
+
     await advanceTime(MAX_LEASE_MS)
     expect(fakeApi.ledger.requests).toHaveLength(1)
     expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
@@ -114,12 +118,14 @@ describe('close()', () => {
 
   test('leaves queued background calls in the journal', async () => {
     const { billing, fakeApi, anotherClient } = setUp({ client: { concurrency: 1 }, fakeApi: { latencyMs: 1000 } })
+
     for (let number = 1; number <= 5; number += 1) {
       await settled(billing.charge(coffee, { operationId: `order-${number}`, background: true }))
     }
     await settled(billing.close())
     const sent = fakeApi.ledger.requests.length
     expect(sent).toBeLessThan(5)
+
     await advanceTime(60_000)
     expect(fakeApi.ledger.requests).toHaveLength(sent)
     expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 5 - sent })
@@ -132,6 +138,7 @@ describe('close()', () => {
       retry: { maxAttempts: 1 },
       fetch: () => Promise.reject(new TypeError('Failed to fetch')),
     })
+
     for (let number = 1; number <= 4; number += 1)
       await settled(lost.charge(coffee, { operationId: `order-${number}` }))
     fakeApi.faults.add(delay(1000))
@@ -140,8 +147,10 @@ describe('close()', () => {
     await advanceTime(500)
     await settled(billing.close())
     expect(await settled(resumed)).toMatchObject({ total: 4 })
+
     const sent = fakeApi.ledger.requests.length
     expect(sent).toBeLessThan(4)
+
     await advanceTime(600_000)
     expect(fakeApi.ledger.requests).toHaveLength(sent)
     expect(vi.getTimerCount()).toBe(0)
@@ -157,6 +166,7 @@ describe('close()', () => {
 
   test('is idempotent, and later calls throw without storing or sending', async () => {
     const { billing, fakeApi, journal } = setUp()
+
     await settled(Promise.all([billing.close(), billing.close()]))
     await settled(billing.close())
     const calls: (() => Promise<unknown>)[] = [
@@ -186,6 +196,7 @@ describe('close()', () => {
   test('is called by `await using`', async () => {
     const { fakeApi, journal } = setUp()
     let kept: BillingClient | undefined
+
     {
       await using billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: fakeApi.fetch })
       kept = billing
@@ -200,6 +211,7 @@ describe('unhandled rejections', () => {
     const logged = ['log', 'warn', 'error'].map((name) => vi.spyOn(console, name as 'log'))
     let isFailing = false
     const events: string[] = []
+
     const unhandled = await unhandledIn(async () => {
       const inner = memoryJournal()
       const { billing, anotherClient } = setUp({ journal: inner, fakeApi: { faults: [loseResponse()] } })
@@ -236,6 +248,7 @@ describe('unhandled rejections', () => {
       void billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true })
       await advanceTime(60_000)
     })
+
     expect(unhandled).toHaveLength(2)
     expect(unhandled.every((error) => error instanceof JournalUnavailableError)).toBe(true)
   })
@@ -253,6 +266,7 @@ describe('unhandled rejections', () => {
       const results = await settled(Promise.allSettled(calls))
       expect(results.every((result) => result.status === 'rejected')).toBe(true)
     })
+
     expect(unhandled).toEqual([])
   })
 
@@ -272,6 +286,7 @@ describe('unhandled rejections', () => {
       await advanceTime(60_000)
       await settled(billing.close())
     })
+
     expect(unhandled).toEqual([])
   })
 })
@@ -292,11 +307,14 @@ describe('process-wide side effects', () => {
     const before = counts()
     const exit = vi.spyOn(process, 'exit').mockImplementation((() => {}) as never)
     const { billing } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
     expect(counts()).toEqual(before)
+
     const stop = billing.start()
     await settled(billing.charge(coffee, { ...order, background: true }))
     await advanceTime(60_000)
     expect(counts()).toEqual(before)
+
     stop()
     await settled(billing.close())
     expect(counts()).toEqual(before)
@@ -320,9 +338,11 @@ describe('a suspended process', () => {
       },
     })
     const asked = billing.charge(coffee, order)
+
     await flushPending()
     expect(fakeApi.ledger.effects).toHaveLength(1)
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending', attemptsBegun: 1 }])
+
     // Nothing runs for a minute, and then all timers fire late.
     vi.setSystemTime(Date.now() + 60_000)
     const first = await settled(asked)
@@ -350,6 +370,7 @@ describe('a page without a secure context', () => {
   test('charges, resumes and generates IDs without crypto.randomUUID and crypto.subtle', async () => {
     const getRandomValues = crypto.getRandomValues.bind(crypto)
     vi.stubGlobal('crypto', { getRandomValues })
+
     try {
       expect(crypto.subtle).toBeUndefined()
       const { randomOperationId } = await import('billonce')
@@ -373,6 +394,7 @@ describe('a runtime with missing globals', () => {
     async (name) => {
       const { billing, journal } = setUp({ client: { fetch: undefined } })
       vi.stubGlobal(name, undefined)
+
       try {
         await expect(billing.charge(coffee, order)).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: name })
         expect(() => billing.start()).toThrow(`${name} is missing in this runtime`)
@@ -414,6 +436,7 @@ describe('importing the package and creating a client', () => {
     }
     const timers = vi.getTimerCount()
     vi.resetModules()
+
     try {
       const fresh = await import('billonce')
       const { indexedDbJournal: freshJournal } = await import('billonce/stores/indexeddb')
@@ -432,6 +455,7 @@ describe('importing the package and creating a client', () => {
   test('creates no journal file before the first call', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-untouched-'))
     vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'deep', 'journal.sqlite'))
+
     try {
       const client = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, fetch: createFakeApi().fetch })
       client.subscribe(() => {})
@@ -452,6 +476,7 @@ describe('importing the package and creating a client', () => {
       journal: indexedDbJournal(),
       fetch: fakeApi.fetch,
     })
+
     const error: unknown = await settled(client.charge(coffee, order).catch((thrown: unknown) => thrown))
     expect(error).toBeInstanceOf(JournalUnavailableError)
     expect(error).toMatchObject({ sentByThisCall: false })

@@ -15,6 +15,7 @@ const once = { maxAttempts: 1 } as const
 test('rejects a blank or "undefined" ID, which two orders could share', async () => {
   const { billing, fakeApi, journal } = setUp()
   const order: { id?: string } = {}
+
   for (const operationId of ['   ', '\u200b', String(order.id), '[object Object]']) {
     const refusal = { code: 'ERR_INVALID_INPUT', field: 'operationId', sentByThisCall: false }
     await expect(billing.charge(coffee, { operationId })).rejects.toMatchObject(refusal)
@@ -34,8 +35,10 @@ test('reuses the key when the application retries the whole call', async () => {
     client: { retry: once },
     fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
+
   const first = await settled(billing.charge({ ...coffee }, { operationId: 'order-1' }))
   expect(first).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   const second = await settled(anotherClient().charge({ ...coffee }, { operationId: 'order-1' }))
   expect(second).toMatchObject({ status: 'succeeded', key: first.key, markedReplay: true })
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -47,6 +50,7 @@ test('derives the same key on another device with its own journal', async () => 
     client: { retry: once },
     fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
+
   const first = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   const second = await settled(anotherClient({ journal: memoryJournal() }).charge(coffee, { operationId: 'order-1' }))
   expect(second).toMatchObject({ status: 'succeeded', key: first.key })
@@ -59,6 +63,7 @@ test('allows volatile fields to differ, and sends the first values', async () =>
   const volatile = { operationId: 'order-1', volatileFields: ['paymentMethod', 'metadata'] } as const
   const first = { ...coffee, paymentMethod: 'tok_1', metadata: { at: 1, nonce: 'a' } }
   const second = { ...coffee, paymentMethod: 'tok_2', metadata: { at: 2, nonce: 'b' } }
+
   const { key } = await settled(billing.charge(first, volatile))
   expect(await settled(billing.charge(second, volatile))).toMatchObject({ status: 'succeeded', key })
   expectIdenticalRequests(fakeApi)
@@ -68,6 +73,7 @@ test('allows volatile fields to differ, and sends the first values', async () =>
 test('treats a field as volatile if either call declares it', async () => {
   const volatile = { operationId: 'order-1', volatileFields: ['paymentMethod'] } as const
   const plain = { operationId: 'order-1' }
+
   for (const [one, other] of [
     [volatile, plain],
     [plain, volatile],
@@ -86,6 +92,7 @@ test('throws a conflict that names a changed field, instead of using a second ke
     fakeApi: { faults: [status(503, { attempt: 1 })] },
   })
   const first = { ...coffee, paymentMethod: 'tok_secret_1', metadata: { at: 1 } }
+
   await settled(billing.charge(first, { operationId: 'order-1' }))
   const stored = await journal.list({}, 10)
   const second = { ...coffee, paymentMethod: 'tok_secret_2', metadata: { at: 2 } }
@@ -120,6 +127,7 @@ test.each([false, true])('can share one options object between a charge and usag
   const options: WriteOptions<never> = { operationId: 'job-7' }
   if (isFrozen) Object.freeze(options)
   const before = JSON.stringify(options)
+
   const charge = await settled(billing.charge(coffee, options))
   const usage = await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, options))
   const credits = await settled(billing.consumeCredits({ amount: 3 }, options))
@@ -149,6 +157,7 @@ test('treats one operationId with two meters as two operations', async () => {
 test('bills a job once when it reruns in new processes, and returns the stored result', async () => {
   const { anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
   const runs = []
+
   for (let run = 1; run <= 4; run += 1) {
     const billing = anotherClient({ retry: once })
     runs.push(await settled(billing.charge(coffee, { operationId: 'job-42:charge' })))
@@ -166,8 +175,10 @@ test('throws a conflict if a retry adds metadata, and still delivers the origina
     client: { retry: once },
     fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
+
   const first = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   expect(first.status).toBe('unknown')
+
   const stored = await journal.list({}, 10)
   const withMore = { ...coffee, metadata: { note: 'very private' } }
   const error: unknown = await settled(billing.charge(withMore, { operationId: 'order-1' })).catch(
@@ -191,10 +202,13 @@ test('sends the original body even if the parameters are mutated during a backof
   const asked = billing.charge(params, { operationId: 'order-1' })
   params.amount = 999_999
   params.metadata.items.push('before the first byte')
+
   await advanceTime(0)
   expect(fakeApi.ledger.requests).toHaveLength(1)
+
   params.metadata.items.push('while the backoff runs')
   expect(await settled(asked)).toMatchObject({ status: 'unknown' })
+
   params.metadata.items.push('before the resume')
   expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
   expect(fakeApi.ledger.requests).toHaveLength(3)
@@ -214,6 +228,7 @@ test('ignores the order of properties in a repeated call', async () => {
 test('throws a conflict if a repeated call reorders an array', async () => {
   const { billing, fakeApi } = setUp()
   const withItems = (...items: string[]): ChargeParams => ({ ...coffee, metadata: { items } })
+
   await settled(billing.charge(withItems('cup', 'cake'), { operationId: 'order-1' }))
   await expect(settled(billing.charge(withItems('cake', 'cup'), { operationId: 'order-1' }))).rejects.toMatchObject({
     code: 'ERR_OPERATION_CONFLICT',
@@ -224,6 +239,7 @@ test('throws a conflict if a repeated call reorders an array', async () => {
 
 test('sends an identical body on every attempt', async () => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(503, { attempt: [1, 2] })] } })
+
   await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, { operationId: 'job-7' }))
   await advanceTime(5000)
   await settled(
@@ -255,9 +271,11 @@ test('resends the stored body after an upgrade adds a default to the definition'
   const older = refund({})
   const newer = refund({ reason: 'requested_by_customer' })
   const call = { operationId: 'refund-1' }
+
   await settled(anotherClient({ retry: once }).write(older, { charge: 'ch_1' }, call))
   const upgraded = anotherClient({ writes: [newer] })
   expect(await settled(upgraded.resume())).toMatchObject({ succeeded: 1 })
+
   const again = await settled(upgraded.write(newer, { charge: 'ch_1' }, call))
   expect(again).toMatchObject({ status: 'succeeded', source: 'journal' })
   expect(fakeApi.ledger.requests).toHaveLength(2)
@@ -269,6 +287,7 @@ test('resends the stored body after an upgrade adds a default to the definition'
 test('sends a custom idempotency key unchanged and remembers it', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503, { attempt: 1 })] } })
   const options = { operationId: 'order-1', idempotencyKey: 'legacy:order-1' }
+
   expect(await settled(billing.charge(coffee, options))).toMatchObject({ status: 'succeeded', key: 'legacy:order-1' })
   expect(fakeApi.ledger.requests.map((request) => request.key)).toEqual(['legacy:order-1', 'legacy:order-1'])
   expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({
@@ -279,11 +298,14 @@ test('sends a custom idempotency key unchanged and remembers it', async () => {
 
 test('throws a conflict for a second key on one operation, or one key on two', async () => {
   const { billing, fakeApi } = setUp()
+
   await settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'legacy-1' }))
   const otherKey = billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'legacy-2' })
   await expect(settled(otherKey)).rejects.toMatchObject({ fields: ['idempotencyKey'] })
+
   const otherName = billing.charge(coffee, { operationId: 'order-2', idempotencyKey: 'legacy-1' })
   await expect(settled(otherName)).rejects.toMatchObject({ fields: ['operationId'] })
+
   const otherKind = billing.consumeCredits({ amount: 1 }, { operationId: 'order-1', idempotencyKey: 'legacy-1' })
   await expect(settled(otherKind)).rejects.toMatchObject({ fields: ['kind'] })
   expect(fakeApi.ledger.requests).toHaveLength(1)
@@ -311,6 +333,7 @@ test.each([
   ['NFC, then padded NFD', typed, `${listed} `],
 ])('bills two spellings of one ID once, under the first spelling: %s', async (_, first, second) => {
   const { billing, anotherClient, journal, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
   const once = await settled(billing.charge(coffee, { operationId: first }))
   const again = await settled(anotherClient().charge(coffee, { operationId: second }))
   const queued = await settled(anotherClient().charge(coffee, { operationId: second, background: true }))
@@ -326,6 +349,7 @@ test('sends the stored body when a call uses another Unicode form', async () => 
     fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
   const metadata = { file: typed }
+
   await settled(billing.charge({ ...coffee, metadata }, { operationId: typed }))
   const again = anotherClient().charge({ ...coffee, metadata: { file: listed } }, { operationId: listed })
   expect(await settled(again)).toMatchObject({ status: 'succeeded' })
@@ -337,10 +361,12 @@ test('sends the stored body when a call uses another Unicode form', async () => 
 test('keeps the stored spelling of an ID in the next revision', async () => {
   const { billing, fakeApi, journal } = setUp({ client: { operationIds: 'local' }, fakeApi: { faults: [refusal] } })
   const usage = { quantity: 1, customer: 'cus_1' }
+
   await settled(billing.recordUsage({ ...usage, meter: typed }, { operationId: typed }))
   const again = billing.recordUsage({ ...usage, meter: listed }, { operationId: listed, revision: 2 })
   expect(await settled(again)).toMatchObject({ status: 'succeeded', revision: 2 })
   expect(fakeApi.ledger.effects).toMatchObject([{ params: { meter: typed } }])
+
   const stored = { operationId: typed, subject: typed }
   expect((await journal.list({}, 9)).entries).toMatchObject([stored, { ...stored, revision: 2 }])
 })
@@ -357,9 +383,11 @@ test('treats two Unicode spellings of an ID as separate operations once both are
   const { billing, anotherClient, fakeApi } = setUp()
   // Two processes check at the same moment, so neither sees the other's entry.
   const both = [billing.charge(coffee, { operationId: typed }), anotherClient().charge(coffee, { operationId: listed })]
+
   const [one, other] = await settled(Promise.all(both))
   expect(one?.key).not.toBe(other?.key)
   expect(fakeApi.ledger.effects).toHaveLength(2)
+
   for (const [operationId, outcome] of [
     [typed, one],
     [listed, other],
@@ -372,14 +400,17 @@ test('treats two Unicode spellings of an ID as separate operations once both are
 
 test('finds, cancels and retries an operation by another spelling of its ID', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [refusal] } })
+
   const { key } = await settled(billing.charge(coffee, { operationId: typed }))
   const ref = { kind: 'charge', operationId: `${listed} ` }
   expect(await settled(billing.find(ref))).toMatchObject({ key, status: 'rejected' })
   expect(await listAllEntries(billing, { operationId: listed })).toMatchObject([{ key }])
+
   const decision = { source: 'decision', by: 'Ada', why: 'not at the receiver', found: 'not-applied' } as const
   await settled(recordEvidence(billing, ref, decision))
   expect(await settled(retryRejected(billing, ref))).toMatchObject({ status: 'succeeded', revision: 2 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
+
   const offline = setUp({ client: { credentials: () => ({ scope: 'nobody', headers: {} }) } })
   await settled(offline.billing.charge(coffee, { operationId: typed }))
   expect(await settled(offline.billing.cancel(ref))).toMatchObject({ status: 'canceled' })
@@ -420,6 +451,7 @@ async function storedBefore({ journal }: World, operationId: string): Promise<st
 test('rejects a new ID like "order-undefined", which two orders could share', async () => {
   const { billing, fakeApi, journal } = setUp()
   const order: { number?: number } = {}
+
   for (const operationId of [`order-${order.number}`, 'None', 'invoice:null:3', '#N/A']) {
     const refused = { code: 'ERR_INVALID_INPUT', field: 'operationId', sentByThisCall: false }
     for (const background of [false, true])
@@ -430,6 +462,7 @@ test('rejects a new ID like "order-undefined", which two orders could share', as
   await expect(settled(usage)).rejects.toMatchObject({ field: 'meter' })
   expect(fakeApi.ledger.requests).toEqual([])
   expect((await journal.list({}, 1)).entries).toEqual([])
+
   // The error message suggests quoting the word if it is real data.
   const quoted = await settled(billing.charge(coffee, { operationId: "customer:'null'" }))
   expect(quoted.status).toBe('succeeded')
@@ -439,13 +472,16 @@ test('still finds, continues, cancels and settles a stored operation with an ID 
   const operationId = 'order-undefined'
   const ref = { kind: 'charge', operationId }
   const continued = setUp()
+
   const key = await storedBefore(continued, operationId)
   expect(await settled(continued.billing.find(ref))).toMatchObject({ key })
   expect(await settled(continued.billing.charge(coffee, { operationId }))).toMatchObject({ key, status: 'succeeded' })
   expect(continued.fakeApi.ledger.effects).toHaveLength(1)
+
   const canceled = setUp()
   await storedBefore(canceled, operationId)
   expect(await settled(canceled.billing.cancel(ref))).toMatchObject({ status: 'canceled' })
+
   const unknown = setUp({ client: { retry: once }, fakeApi: { faults: [status(503)] } })
   await storedBefore(unknown, operationId)
   await settled(unknown.billing.charge(coffee, { operationId }))
@@ -458,14 +494,17 @@ test('treats eur and EUR, or 1 and "1", as equal and sends the stored body', asy
     client: { retry: once },
     fakeApi: { faults: [loseResponse({ attempt: 1 })] },
   })
+
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
   const charge = anotherClient().charge({ ...coffee, currency: 'EUR' }, { operationId: 'order-1' })
   expect(await settled(charge)).toMatchObject({ status: 'succeeded' })
   expectIdenticalRequests(fakeApi)
+
   const quantities = [1, '1', '1.0', '1.000', 1]
   for (const quantity of quantities)
     await settled(billing.recordUsage({ meter: 'pages', quantity }, { operationId: 'job-1' }))
   expect(fakeApi.ledger.effects).toHaveLength(2)
+
   const other = billing.recordUsage({ meter: 'pages', quantity: '1.001' }, { operationId: 'job-1' })
   await expect(settled(other)).rejects.toMatchObject({ fields: ['quantity'] })
 })

@@ -65,6 +65,7 @@ describe('createBillingClient', () => {
   test.each([null, 'SIGTERM', 5])('every client method rejects %s as its options', async (wrong) => {
     const { billing, fakeApi } = setUp()
     const options = wrong as unknown as object
+
     for (const call of [
       () => billing.close(options),
       () => billing.resume(options),
@@ -76,6 +77,7 @@ describe('createBillingClient', () => {
       await expect(call()).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'options' })
     }
     await expect(prune(billing, { onprogress: () => {} } as object)).rejects.toMatchObject({ field: 'onprogress' })
+
     const all = listEntries(billing, { states: 'unknown' } as object)[Symbol.asyncIterator]()
     await expect(all.next()).rejects.toMatchObject({ field: 'states' })
     // None of the invalid calls closed the client.
@@ -99,10 +101,13 @@ describe('createBillingClient', () => {
     const billing = createBillingClient(options)
     options.retry.maxAttempts = 50
     options.scope = 'org_2/test'
+
     const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
     expect(outcome).toMatchObject({ status: 'unknown', attempts: 2 })
+
     const other = createBillingClient({ ...options, scope: 'org_1/test' })
     expect(await other.find({ key: outcome.key })).toMatchObject({ status: 'unknown' })
+
     Object.freeze(options.retry)
     expect(() => createBillingClient(Object.freeze(options))).not.toThrow()
   })
@@ -152,6 +157,7 @@ describe('a custom write', () => {
     const world = setUp({ fakeApi: { ...fakeApi, faults: [status(503, { attempt: 1, afterEffect: true })] } })
     const params = { charge: 'ch_1', amount: 5, note: 'a' }
     const options = { operationId: 'case-1', volatileFields: ['note'] } as const
+
     expect(await settled(world.billing.write(refund, params, options))).toMatchObject({
       status: 'succeeded',
       kind: 'refund',
@@ -161,6 +167,7 @@ describe('a custom write', () => {
     expect(await settled(world.billing.write(refund, { ...params, note: 'b' }, options))).toMatchObject({
       source: 'journal',
     })
+
     const other = { charge: 'ch_2', amount: 5 }
     expect(await settled(world.billing.write(refund, other, options))).toMatchObject({ receipt: { id: 're_000002' } })
     expect(world.fakeApi.ledger.effects).toHaveLength(2)
@@ -188,9 +195,11 @@ describe('a custom write', () => {
       },
     })
     const options = { operationId: 'case-1', background: true }
+
     expect(await settled(world.billing.write(form, { charge: 'ch_1', amount: 5 }, options))).toMatchObject({
       status: 'queued',
     })
+
     await advanceTime(60_000)
     expectIdenticalRequests(world.fakeApi)
     expect(world.fakeApi.ledger.requests).toMatchObject([
@@ -207,6 +216,7 @@ describe('a custom write', () => {
       { body: 'a', contentType: '' },
       { body: new Uint8Array(1), contentType: 'text/plain' },
     ]
+
     for (const encoded of odd) {
       const { billing, journal, fakeApi: asked } = setUp({ fakeApi })
       const strange = defineWrite({ ...refund, encode: () => encoded as { body: string; contentType: string } })
@@ -223,7 +233,9 @@ describe('a custom write', () => {
     const { billing, anotherClient } = setUp({ fakeApi })
     const twin = { ...refund, kind: 'charge' }
     const asked = billing.write(twin, { charge: 'ch_1', amount: 5 }, { operationId: 'x' })
+
     await expect(asked).rejects.toMatchObject({ field: 'kind' })
+
     const given = anotherClient({ writes: [refund] })
     const other = { ...refund, path: 'v1/elsewhere' }
     await expect(given.write(other, { charge: 'c', amount: 5 }, { operationId: 'x' })).rejects.toMatchObject({
@@ -235,6 +247,7 @@ describe('a custom write', () => {
 
   test('throws for an invalid definition', async () => {
     const { billing } = setUp()
+
     for (const wrong of [
       undefined,
       null,

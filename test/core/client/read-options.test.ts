@@ -31,6 +31,7 @@ const refund = defineWrite({
 
 test('applies the documented defaults', () => {
   const settings = read()
+
   expect(settings).toMatchObject({
     baseUrl: 'https://api.example.com/',
     endpoint: 'https://api.example.com/',
@@ -80,6 +81,7 @@ test('uses the default for every option that is undefined', () => {
   const undefinedRetry = Object.fromEntries(
     ['maxAttempts', 'attemptTimeoutMs', 'deadlineMs', 'baseDelayMs', 'alsoStatuses'].map((name) => [name, undefined]),
   )
+
   expect(read(Object.fromEntries(names.map((name) => [name, undefined])))).toMatchObject(defaults)
   expect(read({ retry: undefinedRetry })).toMatchObject(defaults)
 })
@@ -106,6 +108,7 @@ test('uses the options that are given', async () => {
       alsoStatuses: [429],
     },
   })
+
   expect(settings).toMatchObject({
     endpoint: 'eu',
     endpointNamed: true,
@@ -184,6 +187,7 @@ describe('baseUrl', () => {
         expect(error).toMatchObject({ code: 'ERR_INVALID_INPUT' })
         return
       }
+
       expect(new URL(`${normal}v1/charges`).pathname).toMatch(/\/v1\/charges$/)
     },
   )
@@ -412,6 +416,7 @@ test('neither mutates the options nor sees later mutations', () => {
   retry.maxAttempts = 99
   retry.alsoStatuses.push(422)
   writes.push({ ...refund, kind: 'another' })
+
   expect(settings.policy).toMatchObject({ maxAttempts: 2, alsoStatuses: [429] })
   expect(settings.writes).toHaveLength(4)
 })

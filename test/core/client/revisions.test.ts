@@ -41,6 +41,7 @@ const refusalOf = async (asked: Promise<unknown>): Promise<unknown> => {
 
 test('charges another card as revision 2, with a new key, after a decline', async () => {
   const { billing, fakeApi } = await afterDecline()
+
   const outcome = await settled(billing.charge(otherCard, second))
   expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
   expect(fakeApi.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_card_2' } }])
@@ -55,8 +56,10 @@ test('charges another card as revision 2, with a new key, after a decline', asyn
 
 test('returns the latest stored revision if the call gives none', async () => {
   const { billing, fakeApi } = await afterDecline()
+
   expect(await settled(billing.charge(declined, order))).toMatchObject({ status: 'rejected', source: 'journal' })
   await expect(settled(billing.charge(otherCard, order))).rejects.toMatchObject({ code: 'ERR_OPERATION_CONFLICT' })
+
   await settled(billing.charge(otherCard, second))
   expect(await settled(billing.charge(otherCard, order))).toMatchObject({
     status: 'succeeded',
@@ -68,6 +71,7 @@ test('returns the latest stored revision if the call gives none', async () => {
 
 test('charges once for concurrent calls of revision 2, from one client or two', async () => {
   const { billing, anotherClient, fakeApi } = await afterDecline({ fakeApi: { latencyMs: 10 } })
+
   const outcomes = await settled(
     Promise.all([billing, billing, anotherClient(), anotherClient()].map((client) => client.charge(otherCard, second))),
   )
@@ -79,6 +83,7 @@ test('charges once for concurrent calls of revision 2, from one client or two', 
 
 test('opens only one of two concurrently requested revisions', async () => {
   const { billing, anotherClient, fakeApi } = await afterDecline({ fakeApi: { latencyMs: 10 } })
+
   const results = await settled(
     Promise.allSettled([
       billing.charge(otherCard, second),
@@ -127,6 +132,7 @@ test('throws for revision 2 while revision 1 is in flight', async () => {
 
 test('returns the stored success instead of opening revision 2', async () => {
   const { billing, fakeApi } = setUp()
+
   await settled(billing.charge(coffee, order))
   expect(await settled(billing.charge(otherCard, second))).toMatchObject({
     status: 'succeeded',
@@ -166,11 +172,13 @@ describe('a rejection that the server did not cache under the key', () => {
 
   test('blocks the next revision until recordEvidence() confirms the rejection', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: invalid })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'rejected',
       rejection: { kind: 'invalid', code: 'no_such_customer', behindKey: false },
     })
     expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'unrecorded-refusal' })
+
     await recordNotApplied(billing, { kind: 'charge', ...order })
     const outcome = await settled(billing.charge(otherCard, second))
     expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
@@ -189,12 +197,14 @@ test('delays the next revision while a lost attempt may still run, if the server
     client: { dialect: standard({ keepsRejections: false }) },
     fakeApi: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
   })
+
   expect(await settled(billing.charge(declined, order))).toMatchObject({
     status: 'unknown',
     reason: 'refused-unproven',
     attempts: 2,
   })
   expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'earlier-revision-open' })
+
   await advanceTime(121_000)
   expect(await settled(billing.resume())).toMatchObject({ rejected: 1 })
   expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded' })
@@ -239,6 +249,7 @@ describe('a late success that contradicts a rejection', () => {
   test('emits a contradiction event and reports unknown with both results', async () => {
     const { world, late, release, events } = await contradicted()
     release()
+
     const outcome = await settled(late)
     expect(events).toContainEqual(expect.objectContaining({ type: 'contradiction', key: outcome.key, attempt: 1 }))
     expect(outcome).toMatchObject({
@@ -262,13 +273,16 @@ describe('a late success that contradicts a rejection', () => {
   test('stops a later revision that is already open', async () => {
     const { world, late, release } = await contradicted()
     world.fakeApi.faults.add(status(429, { when: (request) => request.body.includes('pm_card_2') }))
+
     expect(await settled(world.billing.charge(otherCard, second))).toMatchObject({ status: 'deferred', revision: 2 })
+
     release()
     await settled(late)
     world.fakeApi.faults.clear()
     const sent = world.fakeApi.ledger.requests.length
     expect(await settled(world.billing.charge(otherCard, second))).toMatchObject({ reason: 'contradicted' })
     expect(await settled(world.anotherClient().resume())).toMatchObject({ total: 1, succeeded: 0 })
+
     const stop = world.anotherClient().start()
     await advanceTime(600_000)
     stop()
@@ -290,12 +304,14 @@ test.each([0, -1, 1.5, Number.NaN, '2' as unknown as number, 2 ** 53])(
 test('never resends a charge that waits for customer action', async () => {
   const { billing, anotherClient, fakeApi } = setUp()
   const params = { ...coffee, paymentMethod: 'pm_requires_action' }
+
   const first = await settled(billing.charge(params, order))
   expect(first).toMatchObject({
     status: 'accepted',
     progress: 'requires_action',
     nextAction: { type: 'redirect', url: 'https://bank.example/authenticate' },
   })
+
   const again = await settled(anotherClient().charge(params, order))
   expect(again).toMatchObject({
     status: 'accepted',

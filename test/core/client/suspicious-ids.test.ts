@@ -53,6 +53,7 @@ describe('an ID with an invisible character', () => {
       client: { retry: { maxAttempts: 1 } },
       fakeApi: { faults: [loseResponse({ attempt: 1 })] },
     })
+
     const { key } = await settled(billing.charge(coffee, { operationId: clean }))
     expect(await settled(anotherClient().charge(coffee, { operationId: pasted }))).toMatchObject({
       key,

@@ -24,6 +24,7 @@ test('waitUntil keeps the runtime alive until queued and retried background writ
   const faults = [status(503, { request: 1 }), delay(100)]
   const { billing, journal, fakeApi } = setUp({ client: { waitUntil }, fakeApi: { faults } })
   const startedAtMs = Date.now()
+
   for (const operationId of ['a', 'b', 'c']) await billing.charge(coffee, { operationId, background: true })
   await settled(drain())
   expect([fakeApi.ledger.effects.length, await journal.countOpen()]).toEqual([3, []])

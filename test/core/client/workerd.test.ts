@@ -64,6 +64,7 @@ describe('without waitUntil', () => {
     async () => {
       const { fakeApi, call, hold, abandon } = await setUp()
       const release = hold('/v1/charges')
+
       await abandon(['/charge/order-1'], () => fakeApi.ledger.effects.length)
       await call('/queue/order-2')
       await call('/gift/order-3')
@@ -82,6 +83,7 @@ describe('without waitUntil', () => {
       const { stripe, paid, card, call, hold, abandon } = await setUp()
       const ids = ['a', 'b', 'c', 'd']
       const release = hold('/paid/')
+
       await abandon(
         ids.map((id) => `/rent/${id}/${card}`),
         () => paid.length,
@@ -90,6 +92,7 @@ describe('without waitUntil', () => {
       const releaseLive = hold('/paid/live')
       const live = call(`/rent/live/${card}`)
       await expect.poll(() => paid, SOON).toContain('live')
+
       await call('/resume-payments')
       releaseLive()
       expect(await live).toMatchObject({ status: 'paid' })
@@ -101,6 +104,7 @@ describe('without waitUntil', () => {
   test('a repeated call and a second resume() take over from Worker requests that have ended', LONG, async () => {
     const { fakeApi, call, hold, abandon } = await setUp()
     const release = hold('/v1/charges')
+
     await abandon(['/charge/order-1'], () => fakeApi.ledger.requests.length)
     await abandon(['/resume'], () => fakeApi.ledger.requests.length - 1)
     release()
@@ -113,7 +117,9 @@ describe('without waitUntil', () => {
     const { fakeApi, call, hold } = await setUp()
     const release = hold('/v1/charges')
     const charging = call('/charge/order-1')
+
     await expect.poll(() => fakeApi.ledger.requests, SOON).toHaveLength(1)
+
     setTimeout(release, 3000)
     expect(await call('/resume')).toMatchObject({ waiting: 0, failed: 0 })
     expect(await charging).toMatchObject({ status: 'succeeded' })
@@ -187,9 +193,12 @@ describe.each([
       const releases = [hold('/v1/charges'), hold('/confirm')]
       const paths = ['/charge/order-1', `/rent/a/${card}`]
       const killed = Promise.allSettled(paths.map(call))
+
       await expect.poll(() => [fakeApi.ledger.effects.length, stripe.ledger.charges.length], SOON).toEqual([1, 1])
+
       await worker.restart()
       expect((await killed).map((result) => result.status)).toEqual(['rejected', 'rejected'])
+
       for (const release of releases) release()
       expect(await call('/list')).toEqual(['sending'])
       expect(await Promise.all(paths.map(call))).toMatchObject([{ status: 'succeeded' }, { status: 'paid' }])

@@ -19,8 +19,10 @@ test('an abort between attempts ends the call at once, leaving no timer and no l
   const controller = new AbortController()
   const reason = new Error('the user went away')
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
+
   await advanceTime(100)
   expect(fakeApi.ledger.requests).toHaveLength(1)
+
   const at = performance.now()
   controller.abort(reason)
   await flushPending()
@@ -36,8 +38,10 @@ test('an abort between attempts ends the call at once, leaving no timer and no l
   })
   expect(String(error)).toMatch(/not canceled/)
   expect(vi.getTimerCount()).toBe(0)
+
   await advanceTime(600_000)
   expect(fakeApi.ledger.requests).toHaveLength(1)
+
   vi.restoreAllMocks()
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
   expectIdenticalRequests(fakeApi)
@@ -47,11 +51,13 @@ test("an abort during an attempt stops retries, but the attempt's result is stor
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [delay(5000, { attempt: 1 })] } })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
+
   await advanceTime(1000)
   controller.abort()
   await flushPending()
   expect(await asked).toMatchObject({ name: 'AbortError', sentByThisCall: true, entry: { state: 'sending' } })
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   await advanceTime(600_000)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded', attempts: 1 })
   expect(fakeApi.ledger.requests).toHaveLength(1)
@@ -63,6 +69,7 @@ test('resume() gets the result of an aborted attempt whose response was lost', a
   })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
+
   await advanceTime(1000)
   controller.abort()
   await advanceTime(600_000)
@@ -87,10 +94,12 @@ test('an abort while the entry is being stored ends the call and sends nothing',
   const { billing, fakeApi } = setUp({ journal: slowJournal(memoryJournal(), 50) })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
+
   await advanceTime(20)
   controller.abort()
   const error = await settled(asked)
   expect(error).toMatchObject({ code: 'ERR_DELIVERY_ABORTED' })
+
   await advanceTime(600_000)
   expect(fakeApi.ledger.requests).toHaveLength(0)
   // An attempt that was stored but never sent certainly had no effect.
@@ -102,6 +111,7 @@ test('an abort while credentials are loading ends the call at once', async () =>
   const { billing, fakeApi } = setUp({ client: { credentials: () => new Promise(() => {}) } })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
+
   await advanceTime(1000)
   const at = performance.now()
   controller.abort()
@@ -112,6 +122,7 @@ test('an abort while credentials are loading ends the call at once', async () =>
     entry: { state: 'pending' },
   })
   expect(performance.now()).toBe(at)
+
   await advanceTime(60_000)
   expect(fakeApi.ledger.requests).toHaveLength(0)
 })
@@ -121,6 +132,7 @@ test('aborting one caller does not affect another', async () => {
   const controller = new AbortController()
   const one = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
   const other = billing.charge(coffee, order)
+
   await advanceTime(0)
   controller.abort()
   await flushPending()
@@ -137,6 +149,7 @@ test.each([0, 1, 5, 30])(
     const first = billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown)
     controller.abort()
     const second = billing.charge(coffee, order)
+
     expect(await settled(second)).toMatchObject({ status: 'succeeded' })
     expect(await settled(first)).toMatchObject({ code: 'ERR_DELIVERY_ABORTED' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -176,10 +189,13 @@ test(
     const calls = Array.from({ length: 500 }, (_, number) =>
       billing.charge(coffee, { operationId: `order-${number}`, signal }),
     )
+
     const outcomes = await settled(Promise.all(calls))
     expect(outcomes.every((outcome) => outcome.status === 'succeeded' && outcome.attempts === 3)).toBe(true)
+
     await flushPending()
     expect(added.mock.calls.length).toBeGreaterThan(0)
+
     const balance = new Map<unknown, number>()
     for (const [, listener] of added.mock.calls) balance.set(listener, (balance.get(listener) ?? 0) + 1)
     for (const [, listener] of removed.mock.calls) balance.set(listener, (balance.get(listener) ?? 0) - 1)
@@ -222,6 +238,7 @@ test('rethrows an error from readParams unchanged, and stores nothing', async ()
     },
     readReceipt: () => undefined,
   })
+
   await expect(billing.write(bad, {}, order)).rejects.toThrow('mine')
   expect((await journal.list({}, 10)).entries).toHaveLength(0)
 })

@@ -23,15 +23,19 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
       fakeApi: { faults: [status(429, { headers: { 'retry-after': '3600' } })] },
     })
     const occurredAt = new Date(Date.now() + 1000)
+
     await advanceTime(2000)
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({ status: 'deferred' })
+
     const stop = billing.start()
     await advanceTime(DAY_MS + HOUR_MS)
     stop()
     expect(await billing.find(usageRef)).toMatchObject({ status: 'canceled', by: 'too-late' })
     expect(events).toContainEqual(expect.objectContaining({ type: 'state', from: 'pending', to: 'canceled' }))
+
     const times = fakeApi.ledger.requests.map((request) => request.atMs)
     expect(Math.max(...times)).toBeLessThan(occurredAt.getTime() + DAY_MS)
+
     const { length } = times
     fakeApi.faults.clear()
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({ by: 'too-late' })
@@ -46,6 +50,7 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   test('cancels usage that is already too old without sending it', async () => {
     const { billing, fakeApi, events } = setUp({ client: { dialect, operationIds: 'local' } })
     const occurredAt = new Date(Date.now() - 25 * HOUR_MS)
+
     expect(await settled(billing.recordUsage({ ...usage, occurredAt }, job))).toMatchObject({
       status: 'canceled',
       by: 'too-late',
@@ -59,7 +64,9 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
       client: { dialect, ...oneAttempt },
       fakeApi: { keyRetentionMs: 7 * DAY_MS, faults: [loseResponse()] },
     })
+
     expect(await settled(billing.recordUsage(usage, job))).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
     await advanceTime(2 * DAY_MS)
     fakeApi.faults.clear()
     expect(await settled(billing.resume())).toMatchObject({ total: 1, canceled: 0 })
@@ -69,7 +76,9 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   test('does not limit charges, or usage without the option', async () => {
     const { billing } = setUp({ client: { dialect, operationIds: 'local' } })
     const eventAtMs = Date.now() - 25 * HOUR_MS
+
     expect(await settled(billing.charge(coffee, { ...order, eventAtMs }))).toMatchObject({ status: 'succeeded' })
+
     const plain = setUp({ client: { operationIds: 'local' } })
     expect(await settled(plain.billing.recordUsage(usage, { ...job, eventAtMs }))).toMatchObject({
       status: 'succeeded',

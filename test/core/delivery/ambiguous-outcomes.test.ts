@@ -64,6 +64,7 @@ test.each(['the same client', 'another process'])(
   'canceling a queued charge from %s as it is being sent either cancels or charges, never both',
   async (who) => {
     const seen = new Set<string>()
+
     for (let delayMs = 0; delayMs <= 100; delayMs += 5) {
       const credentials = async (): Promise<Credentials> => {
         await new Promise((resolve) => setTimeout(resolve, 60))
@@ -100,6 +101,7 @@ test.each<[string, (billing: BillingClient) => Promise<Outcome>]>([
     isReadOnly && method === 'replace' ? Promise.reject(createJournalError()) : run(),
   )
   const { billing, anotherClient, fakeApi } = setUp({ journal, client: { operationIds: 'local' } })
+
   if (what !== 'a charge') {
     fakeApi.faults.add(declined)
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })
@@ -116,6 +118,7 @@ test.each<[string, (billing: BillingClient) => Promise<Outcome>]>([
   const told = await settled(call(away).catch((error: unknown) => error))
   expect(told).not.toMatchObject({ status: 'rejected' })
   expect(told).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
+
   // A retry with the same key may still charge, so the rejection was not final.
   isReadOnly = false
   fakeApi.faults.clear()
@@ -131,6 +134,7 @@ test.each([
 ])("sends nothing if the credentials' scope is %s after a logout", async (_what, scope) => {
   let login: Credentials = { scope: SCOPE, headers: { authorization: 'Bearer alice' } }
   const { billing, fakeApi } = setUp({ client: { credentials: () => login } })
+
   await settled(billing.charge(coffee, order))
   // The browser would attach the next visitor's cookie to any request.
   login = { scope: scope as unknown as string, headers: {} }
@@ -139,6 +143,7 @@ test.each([
     reason: expect.stringMatching(/^(?:other-login|no-credentials)$/) as string,
     attempts: 0,
   })
+
   const stop = billing.start()
   await advanceTime(600_000)
   stop()

@@ -51,11 +51,14 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing, isDead } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
+
     await advanceTime(1000)
     expect(isDead()).toBe(true)
     expect(world.fakeApi.ledger.requests).toHaveLength(0)
+
     const { entries } = await world.journal.list({}, 10)
     expect(entries).toMatchObject([{ state: 'sending', attemptsBegun: 1, operationId: 'order-1' }])
+
     const stored = entries[0]!.request
     const { outcome } = await afterRestart(world)
     expect(outcome).toMatchObject({ status: 'succeeded' })
@@ -67,8 +70,10 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
     billing.charge(coffee, order).catch(unheard)
+
     await advanceTime(1000)
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
+
     const { outcome, resumed } = await afterRestart(world)
     expect(resumed).toBeGreaterThan(0)
     expect(outcome).toMatchObject({ status: 'succeeded' })
@@ -81,8 +86,10 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'replace', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
+
     await advanceTime(1000)
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
+
     const { outcome } = await afterRestart(world)
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, markedReplay: true })
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -93,6 +100,7 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'replace', call: 1, side: 'after' })
     billing.charge(coffee, order).catch(unheard)
+
     await advanceTime(1000)
     const { outcome, resumed } = await afterRestart(world)
     expect(resumed).toBe(0)
@@ -104,8 +112,10 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'insert', call: 1, side: 'before' })
     billing.charge(coffee, order).catch(unheard)
+
     await advanceTime(1000)
     expect((await world.journal.list({}, 10)).entries).toHaveLength(0)
+
     const { outcome, billing: again } = await afterRestart(world)
     expect(outcome).toBeUndefined()
     expect(await settled(again.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
@@ -134,6 +144,7 @@ describe('a process crash', () => {
 
   test('at any step of three attempts: charges once', async () => {
     let died = 0
+
     for (const death of deaths()) {
       const world = aWorld([loseResponse({ attempt: 1 }), status(503, { attempt: 2 })])
       const { billing, isDead, kill } = startCrashableClient(world, {}, death)
@@ -166,8 +177,10 @@ describe('a process crash', () => {
       startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
         .billing.charge(coffee, order)
         .catch(unheard)
+
       await advanceTime(1000)
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
+
       await advanceTime(MAX_LEASE_MS)
       const { billing } = startCrashableClient(world)
       expect(await settled(billing.charge(coffee, order))).toMatchObject({
@@ -180,6 +193,7 @@ describe('a process crash', () => {
       await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
         code: 'ERR_REVISION_REFUSED',
       })
+
       const [view] = await listAllEntries(billing)
       expect(view?.attempts[0]).toMatchObject({ number: 1, result: 'unrecorded' })
       expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
@@ -191,6 +205,7 @@ describe('a process crash', () => {
     const world = aWorld()
     const { billing } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
     billing.charge(coffee, order).catch(unheard)
+
     await advanceTime(1000)
     const journal = interceptJournal(world.journal, async (call, run) =>
       call.method === 'isGone' ? true : await run(),
@@ -215,6 +230,7 @@ describe('queued usage', () => {
   test('is stored before the call returns, and is billed once despite a crash', async () => {
     const world = aWorld()
     const { billing, kill } = startCrashableClient(world)
+
     const queued = await settled(
       billing
         .recordUsage({ meter: 'exports', quantity: 2 }, { operationId: 'job-7', background: true })
@@ -224,8 +240,10 @@ describe('queued usage', () => {
         }),
     )
     expect(queued).toMatchObject({ status: 'queued', durable: false })
+
     const { entries } = await world.journal.list({}, 10)
     expect(entries).toMatchObject([{ operationId: 'job-7', key: queued.key }])
+
     const { billing: next } = await afterRestart(world)
     await settled(next.resume())
     expect(world.fakeApi.ledger.effects).toMatchObject([{ params: { meter: 'exports', quantity: 2 } }])
@@ -245,9 +263,11 @@ describe('queued usage', () => {
     const asked = billing
       .recordUsage({ meter: 'exports', quantity: 2 }, { operationId: 'job-7', background: true })
       .then((given) => (answer = given))
+
     await advanceTime(30_000)
     expect(answer).toBeUndefined()
     expect(fakeApi.ledger.requests).toHaveLength(0)
+
     release()
     await settled(asked)
     expect(answer).toMatchObject({ status: 'queued' })
@@ -308,6 +328,7 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
       const failing = failingJournal(world.journal, (one) => one.number === number, side)
       const first = startCrashableClient({ ...world, journal: failing })
       const requestsOf = (): number => world.fakeApi.ledger.requests.length
+
       const answer: unknown = await settled(call(first.billing).catch((error: unknown) => error))
       if (answer instanceof Error) {
         expect(answer).toBeInstanceOf(JournalUnavailableError)
@@ -320,9 +341,11 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
         expect(['succeeded', 'queued', 'deferred', 'unknown']).toContain((answer as Outcome).status)
         if ((answer as Outcome).status === 'deferred') expect(world.fakeApi.ledger.effects).toHaveLength(0)
       }
+
       await advanceTime(1000)
       await first.billing.close()
       expect(world.fakeApi.ledger.effects.length).toBeLessThanOrEqual(1)
+
       const { outcome, billing } = await afterRestart(world)
       const next = outcome?.status === 'succeeded' ? outcome : await settled(billing.charge(coffee, order))
       // If the first call never reached the server, the scripted 429 is still pending.
@@ -359,6 +382,7 @@ test('sends nothing while the journal cannot be written', async () => {
     'before',
   )
   const { billing } = startCrashableClient({ ...world, journal: failing })
+
   for (const background of [true, false]) {
     const asked = settled(billing.charge(coffee, { ...order, background }))
     await expect(asked).rejects.toMatchObject({
@@ -395,10 +419,12 @@ test('returns a receipt that could not be stored, emits an event, and resends on
   const { billing } = startCrashableClient({ ...world, journal: failing })
   const events: unknown[] = []
   billing.subscribe((event) => events.push(event))
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'succeeded', source: 'receiver', receipt: { id: 'ch_000001' } })
   expect(events).toContainEqual(expect.objectContaining({ type: 'storage-fault', step: 'record', key: outcome.key }))
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   isFailing = false
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
   expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -426,6 +452,7 @@ test('does not hang if the journal loses the entry while its request is in fligh
       },
     },
   )
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'succeeded', receipt: { id: 'ch_000001' } })
   expect(calls).toBeLessThan(100)
@@ -444,6 +471,7 @@ test('stops sending and reports it if the journal loses the entry between attemp
   })
   const { billing } = startCrashableClient({ ...world, journal: wiped })
   const asked = billing.charge(coffee, order).catch((error: unknown) => error)
+
   await flushPending()
   isWiped = true
   const error: unknown = await settled(asked)

@@ -27,6 +27,7 @@ test('requests credentials once per attempt, passing the scope, attempt number a
     },
     { fakeApi: { faults: [status(503, { attempt: 1 }), loseResponse({ attempt: 2 })] } },
   )
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
   expect(asked).toEqual([
     { scope: SCOPE, attempt: 1 },
@@ -42,6 +43,7 @@ test('requests slow async credentials only once per attempt', async () => {
     await new Promise((resolve) => setTimeout(resolve, 200))
     return bearer('t')
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 1 })
   expect(fakeApi.ledger.requests).toHaveLength(1)
   expect(asked).toBe(1)
@@ -53,9 +55,11 @@ test('does not request credentials if nothing will be sent', async () => {
     asked += 1
     return bearer('t')
   })
+
   await settled(billing.charge(coffee, order))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'order-2' }))
   expect(asked).toBe(2)
+
   await settled(billing.charge(coffee, order))
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, { operationId: 'order-2' }))
   await settled(billing.charge({ ...coffee, amount: 1 }, order).catch(() => {}))
@@ -78,6 +82,7 @@ test('stores the entry as pending while slow credentials are loading', async () 
     return bearer('t')
   })
   const asked = billing.charge(coffee, order)
+
   await advanceTime(1000)
   expect(await listAllEntries(billing)).toMatchObject([{ state: 'pending', attemptsBegun: 0 }])
   expect(fakeApi.ledger.requests).toHaveLength(0)
@@ -92,14 +97,17 @@ test('stores the entry as pending while slow credentials are loading', async () 
 test('sends nothing and keeps the entry waiting if the credentials belong to another scope', async () => {
   let scope = 'org_666/live'
   const { billing, fakeApi, events } = withCredentials(() => ({ scope, headers: { authorization: 'Bearer other' } }))
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'deferred',
     reason: 'other-login',
     attempts: 0,
   })
   expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'other-login' }))
+
   await advanceTime(600_000)
   expect(fakeApi.ledger.requests).toHaveLength(0)
+
   scope = SCOPE
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
 })
@@ -142,6 +150,7 @@ const broken: [string, CredentialsOption, string][] = [
 test.each(broken)('sends nothing and defers with the cause, given credentials that %s', async (_, credentials, why) => {
   const { billing, fakeApi, events } = withCredentials(credentials)
   const began = performance.now()
+
   const outcome = await settled(billing.charge(coffee, order))
   const hint = expect.stringContaining(why) as string
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'no-credentials', attempts: 0, hint })
@@ -164,6 +173,7 @@ test('reports unknown and keeps delivering if credentials fail after an ambiguou
   billing.subscribe((event) => {
     if (event.type === 'attempt-began') isLoggedIn = false
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'unknown',
     delivery: 'continues',
@@ -171,6 +181,7 @@ test('reports unknown and keeps delivering if credentials fail after an ambiguou
     hint: 'credentials threw: Error.',
     attempts: 1,
   })
+
   isLoggedIn = true
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -185,10 +196,12 @@ test('polls for missing credentials with growing delays, and sends once they arr
     return bearer('t')
   })
   const stop = billing.start()
+
   await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true }))
   await advanceTime(3_600_000)
   // An hour without credentials must not cause constant polling.
   expect(asked).toBeLessThanOrEqual(200)
+
   isLoggedIn = true
   await advanceTime(600_000)
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -204,6 +217,7 @@ test('after a 401, the next call requests a new token and passes the previous st
     },
     { fakeApi: { accounts: { fresh: 'account-1' } } },
   )
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'deferred',
     reason: 'unauthorized',
@@ -231,9 +245,11 @@ test('allows different trace headers on each attempt, and stores none of them', 
     }),
     { fakeApi: { faults: [status(503, { attempt: 1 })] } },
   )
+
   await settled(billing.charge(coffee, order))
   const traces = fakeApi.ledger.requests.map((request) => request.headers['traceparent'])
   expect(new Set(traces).size).toBe(2)
+
   const stored = JSON.stringify(await journal.list({}, 10))
   expect(stored).not.toContain('secret-token')
   expect(stored).not.toContain('00-trace')
@@ -245,6 +261,7 @@ test("keeps the entry's scope even if the caller mutates an object during delive
     fakeApi: { faults: [status(503, { attempt: 1 })] },
   })
   const asked = billing.charge(coffee, order)
+
   await advanceTime(0)
   headers.authorization = 'Bearer two'
   expect(await settled(asked)).toMatchObject({ status: 'succeeded' })
@@ -286,7 +303,9 @@ test("rejects credentials that set the dialect's own idempotency header", async 
     client: { dialect },
     fakeApi: { keyOf },
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'no-credentials' })
+
   const right = setUp({ client: { dialect }, fakeApi: { keyOf } })
   const outcome = await settled(right.billing.charge(coffee, order))
   expect(outcome.status).toBe('succeeded')

@@ -85,6 +85,7 @@ async function record(billing: BillingClient, count: number): Promise<void> {
 test('delivers every write after a week offline', async () => {
   const device = setUpDevice(failing)
   vi.stubGlobal('navigator', { onLine: false })
+
   await device.use(10)
   await advanceTime(7 * DAY_MS)
   vi.stubGlobal('navigator', { onLine: true })
@@ -97,6 +98,7 @@ test('delivers every write after a week offline', async () => {
 test.each([408, 504])('sends nothing offline although a service worker responds with %i', async (status) => {
   const device = setUpDevice(async () => new Response(null, { status }))
   vi.stubGlobal('navigator', { onLine: false })
+
   await device.use(3)
   await advanceTime(7 * DAY_MS)
   vi.stubGlobal('navigator', { onLine: true })
@@ -109,11 +111,13 @@ test.each(casesOfRun(Object.entries(DEAD_NETWORKS)))(
   'a week of daily launches on a network that %s leaves only the first write unknown',
   async (_name, network) => {
     const device = setUpDevice(network)
+
     for (let day = 0; day <= 7; day += 1) {
       await device.use(2)
       await advanceTime(DAY_MS)
     }
     expect(await device.countStates()).toEqual({ unknown: 1, pending: 15 })
+
     device.network = device.working
     await device.use(0)
     expect(await device.countStates()).toEqual({ unknown: 1, succeeded: 15 })
@@ -127,6 +131,7 @@ describe.each([
 ])('writes %s', (_name, dialect) => {
   test.each(casesOfRun(Object.entries(PORTALS)))('a network that %s costs one write a day', async (name, network) => {
     const device = setUpDevice(network, { dialect })
+
     for (let launch = 0; launch < 4 * 4; launch += 1) {
       await device.use(1, 20_000)
       await settled(device.launch().resume())
@@ -136,6 +141,7 @@ describe.each([
     // These writes get no response at all, so the first response to a probe is worth a test write.
     const extra = name.includes('offline page') ? 1 : 0
     expect(16 - pending).toBe(4 + extra)
+
     device.network = device.working
     await device.use(0)
     expect(await device.countStates()).not.toHaveProperty('pending')
@@ -157,6 +163,7 @@ describe.each([
 test('a write that always fails does not hold up the others', async () => {
   const device = setUpDevice(failing, { dialect: standard({ keyRetentionMs: 30 * DAY_MS }) })
   const broken = `trip-${trips + 1}`
+
   await device.use(1)
   const key = (await device.launch().find({ kind: 'usage', operationId: broken }))?.key
   device.network = (input, init) =>
@@ -172,6 +179,7 @@ test.each([
   const device = setUpDevice((input, init) =>
     (JSON.stringify([init.body]).includes('photos') ? broken : device.working)(input, init),
   )
+
   for (let launch = 1; launch <= 3; launch += 1) {
     const billing = device.launch()
     billing.start()
@@ -212,6 +220,7 @@ describe.each(['device', 'server'])('on a %s, a write that always hangs', { tags
       const device = setUpDevice((input, init) =>
         JSON.stringify([init.body]).includes('bad') ? new Promise(() => {}) : device.working(input, init),
       )
+
       await settled(device.launch().recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
       const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
       await record(queuing, 3)
@@ -289,6 +298,7 @@ test(
     const device = setUpDevice(failing)
     const billing = device.launch()
     billing.start()
+
     for (let day = 0; day < 7; day += 1) {
       await record(billing, 1)
       await advanceTime(DAY_MS)
@@ -314,6 +324,7 @@ test('a tab holds back its writes after a network failure in another tab', async
   const device = setUpDevice(failing)
   device.network = device.working
   const tab = device.launch()
+
   await record(tab, 1)
   await advanceTime(MINUTE_MS)
   device.network = failing
@@ -326,6 +337,7 @@ test('a tab holds back its writes after a network failure in another tab', async
 
 test('a write held back after a network failure is reported as not sent, and can be canceled', async () => {
   const device = setUpDevice(failing, { names: 'shared' })
+
   await device.use(2)
   const ref = { kind: 'usage', operationId: `trip-${trips}` }
   const billing = device.launch()
@@ -338,6 +350,7 @@ test('a write held back after a network failure is reported as not sent, and can
 test('resume() sends no further write after the first failure', async () => {
   const device = setUpDevice(failing)
   vi.stubGlobal('navigator', { onLine: false })
+
   await device.use(20, 0)
   vi.stubGlobal('navigator', { onLine: true })
   for (let day = 0; day <= 7; day += 1) {
@@ -345,12 +358,14 @@ test('resume() sends no further write after the first failure', async () => {
     await advanceTime(DAY_MS)
   }
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 19 })
+
   device.network = device.working
   expect(await settled(device.launch().resume())).toMatchObject({ succeeded: 19 })
 })
 
 test('the service worker sends no write after the page has failed, and asks for another sync', async () => {
   const device = setUpDevice(failing)
+
   await device.use(5)
   await advanceTime(2 * DAY_MS)
   const worker = new EventTarget()
@@ -365,6 +380,7 @@ test('the service worker sends no write after the page has failed, and asks for 
     )
   await expect(sync()).rejects.toThrow('4 entries are left')
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 4 })
+
   device.network = device.working
   await sync()
   expect(device.ledger.effects).toHaveLength(4)
@@ -372,11 +388,13 @@ test('the service worker sends no write after the page has failed, and asks for 
 
 test('no batch is sent after the first failure', async () => {
   const device = setUpDevice(failing)
+
   await device.use(6)
   await advanceTime(2 * DAY_MS)
   const billing = device.launch({ fetch: fetchInBatches(standardBatches(), { fetch: device.fetch }) })
   expect(await settled(billing.resume())).toMatchObject({ waiting: 5 })
   expect(await device.countStates()).toEqual({ unknown: 1, pending: 5 })
+
   device.network = device.working
   await settled(billing.resume())
   expect(device.ledger.effects).toHaveLength(5)
@@ -433,6 +451,7 @@ describe('a server that blocks connectivity checks', { tags: 'full' }, () => {
     const isGood = ({ body, method }: RequestInit): boolean => method === 'POST' && !(body as string).includes('bad')
     const dialect = standard({ keyRetentionMs: 30 * DAY_MS })
     const device = setUpDevice((input, init) => (isGood(init) ? device.working : failing)(input, init), { dialect })
+
     await settled(device.launch().recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
     await device.use(3)
     for (const billed of [0, 3]) {
@@ -467,6 +486,7 @@ describe('a backend worker', () => {
 
   test('retries the uncertain write, and lets a held one through every five minutes', async () => {
     const device = setUpDevice(failing)
+
     await settled(device.launch().recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'first' }))
     const queuing = device.launch({ credentials: () => ({ scope: 'nobody', headers: {} }) })
     await record(queuing, 10)
@@ -485,6 +505,7 @@ describe('a backend worker', () => {
       ((init.body as string).includes('bad') ? failing : device.working)(input, init),
     )
     const billing = device.launch()
+
     await settled(billing.recordUsage({ meter: 'bad', quantity: 1 }, { operationId: 'bad' }))
     await billing.charge(coffee, { operationId: 'order-1', background: true })
     await advanceTime(5000)
@@ -509,6 +530,7 @@ describe('a backend worker', () => {
   test('releases the held writes in the same pass when a retry gets a response', async () => {
     const device = setUpDevice(failing)
     const billing = device.launch()
+
     await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'first' }))
     await record(billing, 20)
     await settled(billing.close())
@@ -522,6 +544,7 @@ describe('a backend worker', () => {
     { tags: 'full' },
     async (way) => {
       const device = setUpDevice(failing)
+
       await settled(device.launch().charge(coffee, { operationId: 'uncertain' }))
       const billing = device.launch({ fetch: refusing(device), retry: { maxAttempts: 1 } })
       const queuing =
@@ -556,6 +579,7 @@ describe('a backend worker', () => {
 
     test('loses one write a pass during an outage, also in new processes', async () => {
       const device = await setUpQueue(failing, 8)
+
       for (let run = 1; run <= 3; run += 1) {
         await advanceTime(5 * MINUTE_MS)
         await settled(device.launch().resume())
@@ -569,6 +593,7 @@ describe('a backend worker', () => {
 
   test('sends held writes at once if no uncertain write can be retried', async () => {
     const device = setUpDevice(failing)
+
     // The first write fails, and the second is the test.
     await device.use(4)
     await advanceTime(2 * DAY_MS)
@@ -591,6 +616,7 @@ describe('a backend worker', () => {
       await settled(billing.close())
       return ms
     }
+
     expect(await measureRecoveryMs('own')).toBeLessThanOrEqual(await measureRecoveryMs('shared'))
   })
 })
@@ -599,6 +625,7 @@ test('wakeClients() wakes a call that is waiting for the network', async () => {
   const device = setUpDevice(failing)
   vi.stubGlobal('navigator', { onLine: false })
   const call = device.launch().charge(coffee, { operationId: 'order-1' })
+
   await advanceTime(100)
   vi.stubGlobal('navigator', { onLine: true })
   device.network = device.working
@@ -612,6 +639,7 @@ test('wakeClients() ends the backoff of background delivery', { tags: 'full' }, 
   const device = setUpDevice(failing)
   const billing = device.launch()
   billing.start()
+
   await record(billing, 2)
   await advanceTime(2 * HOUR_MS)
   device.network = device.working

@@ -33,12 +33,14 @@ test.each<[Canned]>([[FOREIGN], [[201, { data: { id: 1 }, amount: 4.5 }]]])(
   async (response) => {
     const { billing, server, charge } = setUpServer()
     const hint = expect.stringContaining('apiDialect')
+
     expect(await charge(response)).toMatchObject({
       status: 'unknown',
       delivery: 'ended',
       hint,
       receipt: { reply: response[1] },
     })
+
     billing.start()
     await advanceTime(HOUR_MS)
     expect([server.effects, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
@@ -94,6 +96,7 @@ test('counts a pruned receipt', async () => {
 
 test('counts no receipt of another kind, endpoint or dialect, from an error, or from evidence', async () => {
   const { billing, charge } = setUpServer()
+
   await charge(RECEIPT, { baseUrl: 'https://other.test' })
   await settled(billing.consumeCredits({ amount: 1 }, { operationId: 'a' }))
   await charge(RECEIPT, { dialect: apiDialect({ name: 'own', key: 'none', writes: { charge: {} } }) })
@@ -111,6 +114,7 @@ test('searches a slow journal once a minute, and stops if the search fails', asy
     .spyOn(store, 'list')
     .mockImplementation(() => new Promise((resolve) => setTimeout(resolve, 500, { entries: [], unreadable: 0 })))
   const { charge } = setUpServer(store)
+
   for (const _ of [1, 2, 3]) await charge(FOREIGN)
   await advanceTime(MINUTE_MS)
   list.mockRejectedValue(new Error('disk'))
@@ -122,6 +126,7 @@ test('a late response that is not understood does not contradict a success', asy
   const fetch = () => new Promise<Response>((resolve) => setTimeout(resolve, 1000, toResponse(FOREIGN)))
   const { billing } = setUp({ client: { fetch } })
   const calling = billing.charge(coffee, { operationId: 'a' })
+
   await advanceTime(10)
   await recordEvidence(
     billing,
@@ -151,11 +156,13 @@ test.each<[object, string]>([
 test('a receipt that says no is explained, and is no evidence of a payment', async () => {
   const { billing, server, charge } = setUpServer()
   const receipt = { id: 1, success: false }
+
   const outcome = await charge([200, receipt])
   expect(outcome).toMatchObject({ reason: 'receipt-differs', hint: 'The receipt has success: false.' })
   await expect(recordEvidence(billing, outcome, { source: 'webhook', found: 'applied', receipt })).rejects.toThrow(
     'success: false',
   )
+
   server.success = [200, { id: 1, status: 'unpaid' }]
   expect((await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'a' }))).status).toBe(
     'succeeded',
@@ -181,10 +188,12 @@ describe('a plain no', () => {
       [[200, { id: 1, paid: false }], 'paid'],
     ])('stops at %j, also after a receipt', async (response, flag) => {
       const { billing, journal, server, charge } = setUpServer()
+
       await charge(RECEIPT)
       const outcome = await charge(response, options)
       const hint = expect.stringContaining(`${flag}: false`)
       expect(outcome).toMatchObject({ status: 'unknown', reason: 'receipt-differs', delivery: 'ended', hint })
+
       await advanceTime(HOUR_MS)
       await settled(billing.resume())
       const { entries } = await journal.list({ states: ['unknown'] }, 2)
@@ -245,6 +254,7 @@ describe('a plain no', () => {
   test('paid: false is a success with a status, for statuses, for backend() and for usage', async () => {
     const { billing, charge } = setUpServer()
     const unpaid: Canned = [200, { id: 1, paid: false }]
+
     const outcomes = [
       await charge([200, { id: 1, paid: false, status: 'succeeded' }]),
       await charge(unpaid, { dialect: standard({ statuses: { '': 'succeeded' } }) }),
@@ -261,6 +271,7 @@ describe('a plain no', () => {
     }
     const reply = { kind: 'http', status: 200, isRedirect: false, receivedAtMs: 0 } as const
     const json = { headers: { 'content-type': 'application/json' }, body: '{"paid":false,"status":"invoiced"}' }
+
     expect(standard().classify({ ...reply, ...json }, { definition: write, key: 'k', expected: {} }).kind).toBe(
       'succeeded',
     )

@@ -28,15 +28,18 @@ function withLateFirst(lateMs: number) {
 test('treats a rejection as inconclusive if the server does not cache it and an earlier attempt is in flight', async () => {
   const { fakeApi, lateFetch } = withLateFirst(90_000)
   const { billing } = setUp({ client: { fetch: lateFetch, dialect: standard({ keepsRejections: false }) } })
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven' })
   await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
     reason: 'earlier-revision-open',
   })
+
   // No retry until the late request must have arrived, because the server would treat each one as a new charge.
   const { length } = fakeApi.ledger.requests
   await settled(billing.resume({ deadlineMs: 1000 }))
   expect(fakeApi.ledger.requests).toHaveLength(length)
+
   await advanceTime(150_000)
   expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
   expect(fakeApi.ledger.effects).toHaveLength(1)

@@ -54,6 +54,7 @@ describe('a frozen tab that resumes with stale state', () => {
       await otherTab(world).resume()
       vi.setSystemTime(Date.now() + 31_000)
     })
+
     expect(await settled(tab.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(requests()).toBe(0)
     expect(world.fakeApi.ledger.requests).toHaveLength(1)
@@ -69,6 +70,7 @@ describe('a frozen tab that resumes with stale state', () => {
       expect(await other.charge(coffee, { ...order, revision: 2 })).toMatchObject({ status: 'succeeded' })
       vi.setSystemTime(Date.now() + 31_000)
     })
+
     await settled(tab.charge(declined, order))
     expect(requests()).toBe(0)
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -84,6 +86,7 @@ describe('a frozen tab that resumes with stale state', () => {
       vi.setSystemTime(Date.now() + 25 * HOUR_MS)
       await Promise.resolve()
     })
+
     expect(await settled(tab.consumeCredits({ amount: 4 }, order))).toMatchObject({
       status: 'unknown',
       reason: 'window-over',
@@ -98,6 +101,7 @@ describe('a frozen tab that resumes with stale state', () => {
       await Promise.resolve()
     })
     const eventAtMs = Date.now() - 23 * HOUR_MS + 10_000
+
     expect(await settled(tab.consumeCredits({ amount: 4 }, { ...order, eventAtMs }))).toMatchObject({
       status: 'unknown',
     })
@@ -112,8 +116,10 @@ describe('a frozen tab that resumes with stale state', () => {
     })
     const told: (string | undefined)[] = []
     tab.subscribe((event) => event.type === 'attempt-ended' && told.push(event.result))
+
     await settled(tab.charge(coffee, order))
     expect(told[0]).toBe('not-sent')
+
     await settled(tab.resume())
     expect(requests()).toBe(1)
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -126,6 +132,7 @@ describe('a frozen tab that resumes with stale state', () => {
       await otherTab(world).resume()
       vi.setSystemTime(Date.now() + 5000)
     })
+
     expect(await settled(tab.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expectIdenticalRequests(world.fakeApi)
@@ -134,6 +141,7 @@ describe('a frozen tab that resumes with stale state', () => {
   test('sends nothing if the entry was settled while it was frozen between attempts', async () => {
     const world = setUp({ fakeApi: { faults: [status(503, { attempt: 1 })] } })
     const asked = world.anotherClient({ retry: { baseDelayMs: 20_000 } }).charge(coffee, order)
+
     await flushPending()
     expect(world.fakeApi.ledger.requests).toHaveLength(1)
     expect(await settled(otherTab(world).resume())).toMatchObject({ succeeded: 1 })

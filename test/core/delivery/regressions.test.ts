@@ -58,6 +58,7 @@ test('does not report deferred while the journal hangs, because another process 
     status(402, { request: 1, body: { error: { code: 'card_declined' } } }),
     status(401, { request: 2 }),
   )
+
   await settled(billing.charge(coffee, order))
   billing.subscribe((event) => {
     isHit ||= event.type === 'attempt-began'
@@ -83,6 +84,7 @@ test('ignores a look-up result if a request arrived after the look-up started', 
       }) as typeof fetch,
     },
   })
+
   await settled(late.billing.charge(coffee, order))
   await advanceTime(90_000)
   const asking = reconcile(late.billing, async () => {
@@ -105,7 +107,9 @@ test.each(['sent', 'canceled'] as const)(
     const trueMs = Date.now()
     vi.setSystemTime(trueMs + 2 * HOUR_MS)
     const world = setUp({ client: { credentials: () => Promise.reject(new Error('offline')) } })
+
     expect(await settled(world.billing.charge(coffee, order))).toMatchObject({ status: 'deferred' })
+
     vi.setSystemTime(trueMs + 60_000)
     const online = world.anotherClient({ credentials: {} })
     if (how === 'sent') {
@@ -132,6 +136,7 @@ test('a Retry-After of one day does not make usage miss its deadline', async () 
     fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '86400' } })] },
   })
   const stop = billing.start()
+
   await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, order))
   await advanceTime(23 * HOUR_MS)
   stop()
@@ -143,6 +148,7 @@ describe("a crashed worker's lease", () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     // The worker crashes with its request in flight, in a container where others cannot detect the crash.
     void anotherClient({ fetch: (...request) => fakeApi.fetch(...request).then(() => never) }).charge(coffee, order)
+
     await advanceTime(100)
     const began = performance.now()
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
@@ -157,8 +163,10 @@ describe("a crashed worker's lease", () => {
       fakeApi: { requiresKey: false, faults: [delay(20_000, { attempt: 1 })] },
     })
     const slow = anotherClient({ dialect }).charge(coffee, order)
+
     await advanceTime(100)
     expect(await settled(anotherClient({ dialect }).charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+
     await settled(slow)
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
@@ -176,6 +184,7 @@ describe('the machine sleeps for over a day during a journal read, and another d
       client: { credentials: ({ scope }) => ({ scope, headers: {} }) },
     })
     const elsewhere = anotherClient({ journal: memoryJournal() })
+
     if (way === 'retryRejected') {
       fakeApi.faults.add(status(402, { request: [1, 2], body: { error: { code: 'card_declined' } } }))
       await settled(Promise.all([billing.charge(coffee, order), elsewhere.charge(coffee, order)]))

@@ -42,6 +42,7 @@ test.each(mismatches)(
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [status(code, { attempt: 1, body: { ...body } })] },
     })
+
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'key-conflict', attempts: 1 })
     expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
@@ -50,6 +51,7 @@ test.each(mismatches)(
     })
     expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     const views = await listAllEntries(billing)
     expect(views).toMatchObject([{ state: 'unknown', attempts: [{ status: code, result: 'conflict' }] }])
   },
@@ -69,7 +71,9 @@ test('waits for a write that is still in progress, and returns its result', asyn
     client: { retry: { maxAttempts: 10, attemptTimeoutMs: 5000, deadlineMs: 120_000 } },
     fakeApi: { busyRetryAfterSeconds: 8, faults: [delay(45_000, { attempt: 1 })] },
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', source: 'receiver' })
+
   const fates = fakeApi.ledger.requests.map((request) => request.did)
   expect(fates).toEqual(['executed', 'busy', 'busy', 'busy', 'busy', 'busy', 'replayed'])
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -90,7 +94,9 @@ test('honors Retry-After on a 409', async () => {
   const { billing, fakeApi } = setUp({
     fakeApi: { faults: [slowConflict({ attempts: 2, retryAfterSeconds: 7 })] },
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
+
   const [one, two, three] = fakeApi.ledger.requests.map((request) => request.atMs)
   expect(two! - one!).toBeGreaterThanOrEqual(7000)
   expect(three! - two!).toBeGreaterThanOrEqual(7000)
@@ -132,6 +138,7 @@ test.each([false, true])(
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [savedFailure(500, { attempt: 1, afterEffect })] },
     })
+
     const outcome = await settled(billing.charge(coffee, order))
     expect(outcome).toMatchObject({
       status: 'unknown',
@@ -140,6 +147,7 @@ test.each([false, true])(
       markedReplay: true,
       attempts: 2,
     })
+
     const [view] = await listAllEntries(billing)
     expect(view?.attempts.at(-1)).toMatchObject({ status: 500, result: 'recorded-failure', markedReplay: true })
     expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
@@ -148,6 +156,7 @@ test.each([false, true])(
     })
     expect(await settled(anotherClient().resume())).toMatchObject({ total: 0 })
     expect(fakeApi.ledger.requests).toHaveLength(2)
+
     const next = settled(billing.charge(coffee, { ...order, revision: 2 }))
     await expect(next).rejects.toMatchObject({ code: 'ERR_REVISION_REFUSED', reason: 'earlier-revision-open' })
     expectIdenticalRequests(fakeApi)
@@ -157,8 +166,10 @@ test.each([false, true])(
 test('retries a 500 without a replay marker a limited number of times, and keeps the entry open', async () => {
   const body = { error: { code: 'internal_error', message: 'Something went wrong here.' } }
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(500, { body, afterEffect: true })] } })
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'no-clear-reply', attempts: 5 })
+
   fakeApi.faults.clear()
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -171,6 +182,7 @@ test.each([500, 502, 503, 504, 520, 599])(
     const { billing, fakeApi, events } = setUp({
       fakeApi: { faults: [status(code, { attempt: 1, afterEffect: true })] },
     })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'succeeded',
       attempts: 2,
@@ -204,6 +216,7 @@ test('does not treat a login page, `{}`, an empty 200, a 204 or a 202 as a succe
       ],
     },
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 10 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(fakeApi)
@@ -240,6 +253,7 @@ test.each([
   ['currency', { currency: 'usd' }],
 ])('stops retrying if the receipt has another %s, and keeps the receipt', async (_what, fields) => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [wrongReceipt({ fields })] } })
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({
     status: 'unknown',
@@ -258,14 +272,18 @@ test('defers a 429 and sends it again once its delay has passed', async () => {
   const { billing, anotherClient, fakeApi } = setUp({
     fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
   })
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited', attempts: 1, source: 'receiver' })
+
   const waitMs = 'retryAfterMs' in outcome ? outcome.retryAfterMs : 0
   expect(waitMs).toBeGreaterThanOrEqual(2000)
   expect(waitMs).toBeLessThanOrEqual(2500)
+
   const [view] = await listAllEntries(billing)
   expect(view).toMatchObject({ state: 'pending', nextAttemptAtMs: Date.now() + (waitMs ?? 0) })
   expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+
   const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
   expect(two! - one!).toBeGreaterThanOrEqual(2000)
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -284,6 +302,7 @@ test('a repeated call waits for the Retry-After of an earlier 429', async () => 
 
 test('endless 429s never cause a failure or a new key', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { headers: { 'Retry-After': '1' } })] } })
+
   for (let call = 1; call <= 4; call += 1) {
     expect(await settled(billing.charge(coffee, order))).toMatchObject({
       status: 'deferred',
@@ -322,6 +341,7 @@ test('reports a 429 after an ambiguous attempt as unknown, not deferred', async 
   const { billing, fakeApi } = setUp({
     fakeApi: { faults: [loseResponse({ attempt: 1 }), status(429, { attempt: 2 })] },
   })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({
     status: 'unknown',
     delivery: 'continues',
@@ -334,6 +354,7 @@ test('reports a 429 after an ambiguous attempt as unknown, not deferred', async 
 
 test('in a browser, which may send a request twice, a 429 or 401 does not prove that nothing was charged', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
+
   try {
     for (const [code, reason] of [
       [429, 'rate-limited'],
@@ -380,6 +401,7 @@ test.each([
 
 test('in a browser, blocks the next revision until a rejection that the server did not cache is confirmed', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
+
   try {
     const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
     fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'odd' } } }))
@@ -401,6 +423,7 @@ test('in a browser, blocks the next revision until a rejection that the server d
 
 test('hints at the CORS allow-list if every attempt of an online page fails at once', async () => {
   vi.stubGlobal('location', { origin: 'https://shop.test' })
+
   try {
     let fetches = 0
     const keys: (string | null)[] = []
@@ -434,7 +457,9 @@ test('gives no CORS hint for a same-origin server or outside a page', async () =
     throw new TypeError('Failed to fetch')
   }) as unknown as typeof fetch
   const outside = setUp({ client: { fetch: failing } })
+
   expect(await settled(outside.billing.charge(coffee, order))).not.toHaveProperty('hint')
+
   vi.stubGlobal('location', { origin: 'https://billing.test' })
   try {
     const same = setUp({ client: { fetch: failing } })
@@ -449,6 +474,7 @@ test('stays unknown if an uncached rejection follows an attempt that may have ch
   const { billing, fakeApi } = setUp({
     fakeApi: { faults: [loseResponse({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
   })
+
   const outcome = await settled(billing.charge(coffee, order))
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven', attempts: 2 })
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
@@ -458,6 +484,7 @@ test('stays unknown if an uncached rejection follows an attempt that may have ch
 
 test('treats a decline cached under the idempotency key as final, even after a lost response', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
   const outcome = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
   expect(outcome).toMatchObject({
     status: 'rejected',
@@ -486,6 +513,7 @@ test.each([400, 402, 410, 422])(
 
 test('keeps the entry open if a definition or dialect throws on a response', async () => {
   const { anotherClient, fakeApi } = setUp()
+
   const throwing = anotherClient({
     dialect: {
       ...(await import('billonce')).standard(),
@@ -495,6 +523,7 @@ test('keeps the entry open if a definition or dialect throws on a response', asy
     },
   })
   expect(await settled(throwing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   await throwing.close()
   expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)

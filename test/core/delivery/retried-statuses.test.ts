@@ -84,9 +84,11 @@ test.each([
     body: new URLSearchParams({ charge: 'ch_1' }),
   }
   const refund = () => settled(fetch('https://api.stripe.com/v1/refunds', init))
+
   expect((await refund()).status).toBe(503)
   expect(requests).toBe(1)
   expect(await billing.find({ key: 'refund-7' })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   await advanceTime(DAY_MS)
   expect(await (await refund()).text()).toContain('kept failing')
 })
@@ -125,6 +127,7 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
   ])('%s that persists for a day after a 503 makes the entry unknown', async (_, reject) => {
     // Further 503s in between do not restart the day.
     const { billing, call, countRequests, events } = connect(dialect, (n) => (n % 10 === 1 ? page(503) : reject()))
+
     await call()
     const resumeFor = async (hours: number): Promise<void> => {
       // Enough attempts that the entry's stored list no longer covers a whole day.
@@ -132,9 +135,11 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
     }
     await resumeFor(23)
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'sending' }])
+
     await resumeFor(2)
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'unknown', outcome: ended }])
     expect(events).toContainEqual(expect.objectContaining({ type: 'state', to: 'unknown', reason: 'keeps-failing' }))
+
     const sent = countRequests()
     await resumeFor(1)
     expect(countRequests()).toBe(sent)
@@ -164,11 +169,13 @@ describe.each(casesOfRun([orb(), lago()]))('$name, with keys that never expire',
   test('does not count the days of a missing route towards a later rejection', async () => {
     let respond = (): Response => page(503)
     const { call } = connect(dialect, () => respond())
+
     await call()
     respond = () => page(404)
     for (let hour = 0; hour < 48; hour += 1) await advanceTime(HOUR_MS).then(call)
     respond = invalid
     expect(await call()).toMatchObject({ delivery: 'continues' })
+
     await advanceTime(DAY_MS)
     expect(await call()).toMatchObject(ended)
   })

@@ -25,8 +25,10 @@ test('keeps the same key through a 503, a reset and a success', async () => {
   const { billing, fakeApi } = setUp({
     fakeApi: { faults: [status(503, { attempt: 1 }), loseRequest({ attempt: 2 })] },
   })
+
   const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
   expect(outcome.status).toBe('succeeded')
+
   const { requests } = fakeApi.ledger
   expect(requests).toHaveLength(3)
   expect(new Set(requests.map((request) => request.key)).size).toBe(1)

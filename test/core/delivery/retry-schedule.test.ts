@@ -125,6 +125,7 @@ describe("an entry's own backoff in the background", () => {
         500,
         () => chance,
       )
+
     expect([getDelayMs(0), getDelayMs(1)]).toEqual([maxMs / 2, maxMs])
   })
 

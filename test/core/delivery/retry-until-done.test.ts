@@ -6,6 +6,7 @@ const unclear = async (): Promise<{ kind: 'unclear' }> => ({ kind: 'unclear' })
 test('waits and then asks shouldRetry after each unfinished attempt', async () => {
   const log: string[] = []
   const kinds = ['unclear', 'unclear', 'done']
+
   const result = await retryUntilDone(async () => ({ kind: kinds.shift() ?? 'extra' }), {
     wait: async (_, attemptNumber) => void log.push(`wait ${attemptNumber}`),
     shouldRetry: () => log.push('ask') > 0,

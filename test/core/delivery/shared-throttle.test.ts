@@ -84,6 +84,7 @@ test(
         drainedMs: Math.max(...of.map(({ drainedMs }) => drainedMs)),
       }
     }
+
     const one = await sum(1)
     const two = await sum(2)
     const four = await sum(4)
@@ -98,6 +99,7 @@ test(
   { tags: 'full', timeout: 120_000 },
   async () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-pace-'))
+
     try {
       let number = 0
       const run = async (clients: number): Promise<Outage> => {

@@ -25,6 +25,7 @@ test("treats an uncached rejection as inconclusive while another client's attemp
     client: { fetch: wire(0, 10_000), dialect: standard({ keepsRejections: false }) },
   })
   const one = billing.charge(coffee, order)
+
   await advanceTime(1000)
   const two = anotherClient({ fetch: wire(15_000, 0) }).charge(coffee, order)
   await settled(Promise.all([one, two]))
@@ -42,6 +43,7 @@ test('resume() finishes even if an insert was acknowledged late and the call was
   })
   const { billing } = setUp({ journal })
   const first = billing.charge(coffee, order)
+
   await advanceTime(100)
   let isOver = false
   void billing.resume().then(() => (isOver = true))
@@ -62,9 +64,11 @@ test('does not report "not sent" to a caller waiting for a token after another c
     fakeApi: { faults: [status(401, { request: 1 }), loseResponse({ request: 2 })] },
   })
   const one = billing.charge(coffee, { ...order, deadlineMs: 8000 })
+
   await advanceTime(600)
   const two = anotherClient({ credentials: headers, retry: { maxAttempts: 1 } }).charge(coffee, order)
   expect(await settled(one)).toMatchObject({ status: 'unknown' })
+
   await settled(two)
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
@@ -82,7 +86,9 @@ test('a stale journal read does not report a sent charge as not sent', async () 
   const { billing, fakeApi } = setUp({ journal, client: { credentials }, fakeApi: { faults: [delay(20_000)] } })
   const short = billing.charge(coffee, { ...order, deadlineMs: 1000 }).catch(() => {})
   const long = billing.charge(coffee, { ...order, deadlineMs: 8000 })
+
   expect(await settled(long)).toMatchObject({ status: 'unknown' })
+
   await short
   expect(fakeApi.ledger.requests).toHaveLength(1)
 })
@@ -94,6 +100,7 @@ test('all clients honor a Retry-After that one of them received', async () => {
   })
   const lockless = interceptJournal(journal, async ({ method }, run) => (method === 'isGone' ? true : await run()))
   const one = billing.charge(coffee, order)
+
   await advanceTime(100)
   await settled(anotherClient({ journal: lockless, retry: { maxAttempts: 1 } }).resume({ deadlineMs: 1000 }))
   await settled(one)
@@ -103,6 +110,7 @@ test('all clients honor a Retry-After that one of them received', async () => {
 
 test('a caller that joins a running call gets its own retry, regardless of timing', async () => {
   const left: number[] = []
+
   for (let ticks = 0; ticks < 100; ticks += 1) {
     const { billing } = setUp({
       client: { retry: { maxAttempts: 1 } },
@@ -133,6 +141,7 @@ test('writes nothing to the journal after close()', async () => {
   })
   const controller = new AbortController()
   const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
+
   await advanceTime(10)
   isSlow = true
   controller.abort()
@@ -151,6 +160,7 @@ test('background delivery backs off in an outage, even with baseDelayMs 0', asyn
   }
   const { billing } = setUp({ client: { retry: { baseDelayMs: 0 }, fetch: down } })
   const stop = billing.start()
+
   await settled(billing.charge(coffee, { ...order, background: true }))
   await advanceTime(60_000)
   stop()
@@ -169,11 +179,13 @@ test('a call that reopens a canceled operation does not get "canceled" from a st
   }
   const { billing, anotherClient, fakeApi } = setUp({ journal, client: { credentials } })
   const first = billing.charge(coffee, order)
+
   await advanceTime(100)
   await settled(anotherClient().cancel({ kind: 'charge', ...order }))
   await advanceTime(1400)
   const again = billing.charge(coffee, { ...order, reopen: true })
   expect(await settled(again)).toMatchObject({ status: 'succeeded' })
+
   await first
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
@@ -185,6 +197,7 @@ test('aborting a call and then canceling it reports "canceled" and never charges
   })
   const { billing, anotherClient, fakeApi } = setUp({ journal, fakeApi: { faults: [status(429, { request: 1 })] } })
   const ref = { kind: 'charge', ...order }
+
   await settled(billing.charge(coffee, order))
   await settled(billing.cancel(ref))
   const controller = new AbortController()
@@ -193,6 +206,7 @@ test('aborting a call and then canceling it reports "canceled" and never charges
   controller.abort()
   await again
   expect(await settled(billing.cancel(ref))).toMatchObject({ status: 'canceled' })
+
   await settled(anotherClient().resume())
   expect(fakeApi.ledger.effects).toHaveLength(0)
 })
@@ -202,6 +216,7 @@ test('cancel() ends by the deadline, even if the journal hangs in both the call 
   const journal = interceptJournal(memoryJournal(), () => never)
   const { billing } = setUp({ journal })
   const call = billing.charge(coffee, order).catch(() => {})
+
   await advanceTime(10_000)
   const at = performance.now()
   await expect(settled(billing.cancel({ kind: 'charge', ...order }))).rejects.toMatchObject({

@@ -6,6 +6,7 @@ virtualTime()
 
 test('stops background delivery even if a call was queued before start()', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
+
   await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-1', background: true }))
   const stop = billing.start()
   await advanceTime(60_000)
@@ -13,6 +14,7 @@ test('stops background delivery even if a call was queued before start()', async
   await advanceTime(1000)
   const sent = fakeApi.ledger.requests.length
   expect(vi.getTimerCount()).toBe(0)
+
   await advanceTime(600_000)
   expect(fakeApi.ledger.requests).toHaveLength(sent)
 })

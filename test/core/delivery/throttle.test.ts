@@ -64,12 +64,16 @@ test('after an outage, sends serially for 24 successes, and then gives retries h
   const { first, retry } = throttle
   fail(503, 5)
   succeed(23)
+
   expect([first.concurrency, ...waits()]).toEqual([1, 1, 1])
+
   throttle.begin('retry')
   expect(waits()).toEqual([10, Infinity])
+
   throttle.end('retry')
   succeed()
   expect([first.concurrency, ...waits()]).toEqual([2, 0, 0])
+
   succeed(20)
   expect([first.concurrency, retry.concurrency]).toEqual([8, 4])
 })
@@ -85,7 +89,9 @@ test.each([
     succeed()
     fail(status, failures - 1)
   }
+
   expect(throttle.isSlow('first')).toBe(false)
+
   fail(status)
   expect(throttle.isSlow('first')).toBe(true)
 })
@@ -189,6 +195,7 @@ test('a retry that gets its 502 again slows a recovery, unless an outage of anot
     failRetry(502, 1, now() - previousAgoMs)
     return waits()
   }
+
   expect(getWaits(1000)).toEqual([0, 2])
   expect(getWaits(3_600_000)).toEqual([0, 0])
 })
@@ -198,9 +205,12 @@ test('measures for how long writes have succeeded without a break or a series of
   const throttle = new Throttle(policy, { nowMs: () => nowMs, monotonicMs: () => nowMs, random: () => 0 })
   const succeedAfter = (ms: number): number => (throttle.recordSuccess((nowMs += ms)), nowMs - throttle.steadySinceMs)
   const fail = (): void => throttle.recordFailure({ beganAtMs: (nowMs += 10) })
+
   expect([0, 60_000, 1000, 61_000, 1000].map(succeedAfter)).toEqual([0, 60_000, 61_000, 0, 1000])
+
   fail()
   expect(succeedAfter(990)).toBe(2000)
+
   for (let count = 0; count < 3; count += 1) fail()
   expect(succeedAfter(1000)).toBe(0)
 })
@@ -228,7 +238,9 @@ test("only the server's first own error after an outage is a sign that it has re
   succeed()
   const succeededAtMs = now()
   fail(503, 2)
+
   expect(throttle.changedAtMs).toBe(succeededAtMs)
+
   fail(500)
   const respondedAtMs = now()
   throttle.recordFailure({ beganAtMs: respondedAtMs + 1, why: 'held' })
@@ -254,6 +266,7 @@ describe('a 429 soon after a success', () => {
       throttle.first.notBeforeMs = 0
       return throttle.getWaitMs('first')
     })
+
     expect(waitsMs).toEqual([0, 14])
   })
 

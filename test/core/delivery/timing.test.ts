@@ -17,10 +17,13 @@ describe('Retry-After', () => {
         fakeApi: { faults: [status(503, { headers: { 'Retry-After': seconds } })] },
       })
       const asked = billing.charge(coffee, order)
+
       await advanceTime(2000)
       expect(fakeApi.ledger.requests).toHaveLength(1)
+
       const outcome = await settled(asked)
       expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
+
       const waitMs = 'retryAfterMs' in outcome ? outcome.retryAfterMs : 0
       // A quarter of the key window.
       expect(waitMs).toBeGreaterThan(5.74 * 3_600_000)
@@ -32,10 +35,12 @@ describe('Retry-After', () => {
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '9999999999' } })] },
     })
+
     await settled(billing.charge(coffee, order))
     const stop = anotherClient().start()
     await advanceTime(5.7 * 3_600_000)
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     await advanceTime(200_000)
     expect(fakeApi.ledger.requests).toHaveLength(2)
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -47,6 +52,7 @@ describe('Retry-After', () => {
     const { billing, anotherClient } = setUp({
       fakeApi: { faults: [status(503, { headers: { 'Retry-After': '99999999999999999999' } })] },
     })
+
     await settled(billing.charge(coffee, order))
     const stop = anotherClient().start()
     await advanceTime(100_000)
@@ -70,7 +76,9 @@ describe('Retry-After', () => {
         ],
       },
     })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
+
     const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
     expect(two! - one!).toBeGreaterThanOrEqual(20_000)
     expect(two! - one!).toBeLessThan(21_000)
@@ -105,6 +113,7 @@ describe('deadlines and attempt limits', () => {
       billing.subscribe((event) => {
         if (event.type === 'attempt-began') sentAt.push(performance.now() - began)
       })
+
       await advanceTime(5_500)
       vi.setSystemTime(Date.now() + stepMs)
       const outcome = await settled(asked)
@@ -121,9 +130,11 @@ describe('deadlines and attempt limits', () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [delay(20_000)] } })
     const began = performance.now()
     const asked = billing.charge(coffee, { ...order, deadlineMs: 5000 })
+
     const outcome = await settled(asked)
     expect(performance.now() - began).toBe(5000)
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 1 })
+
     await advanceTime(20_000)
     expect(await settled(billing.find({ kind: 'charge', ...order }))).toMatchObject({
       status: 'succeeded',
@@ -178,9 +189,11 @@ describe('deadlines and attempt limits', () => {
   test('retries after a timeout', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [stall({ attempt: 1 })] } })
     const began = performance.now()
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeGreaterThanOrEqual(30_000)
     expect(performance.now() - began).toBeLessThan(31_000)
+
     const [view] = await listAllEntries(billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear', why: 'timeout' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -193,6 +206,7 @@ describe('deadlines and attempt limits', () => {
       fakeApi: { faults: [stall({ attempt: 1, after: 'headers' })] },
     })
     const began = performance.now()
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeGreaterThanOrEqual(500)
     expect(performance.now() - began).toBeLessThan(1100)
@@ -211,6 +225,7 @@ describe('deadlines and attempt limits', () => {
         }) as typeof fetch,
       },
     })
+
     expect(await settled(deaf.billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
     await billing.close()
   })
@@ -231,6 +246,7 @@ describe('two callers of one entry', () => {
     })
     const short = billing.charge(coffee, { ...order, deadlineMs: 1000 })
     const long = billing.charge(coffee, { ...order, deadlineMs: 50_000 })
+
     expect(await settled(short)).toMatchObject({ status: 'unknown', attempts: 1 })
     expect(await settled(long)).toMatchObject({ status: 'succeeded', attempts: 3 })
     expect(fakeApi.ledger.requests).toHaveLength(3)
@@ -241,7 +257,9 @@ describe('two callers of one entry', () => {
       client: { retry: { attemptTimeoutMs: 5000, maxAttempts: 1 } },
       fakeApi: { faults: [loseResponse({ attempt: 1 }), stall({ attempt: 2 })] },
     })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
+
     const second = billing.charge(coffee, order)
     await advanceTime(1000)
     const third = billing.charge(coffee, order)
@@ -253,6 +271,7 @@ describe('two callers of one entry', () => {
 
 test('uses no attempts while offline, and continues when the network returns', async () => {
   vi.stubGlobal('navigator', { onLine: false })
+
   try {
     const { billing, fakeApi } = setUp()
     const asked = billing.charge(coffee, order)
@@ -267,6 +286,7 @@ test('uses no attempts while offline, and continues when the network returns', a
 
 test('defers a call that is offline until its deadline, with the reason', async () => {
   vi.stubGlobal('navigator', { onLine: false })
+
   try {
     const { billing, fakeApi } = setUp()
     const outcome = await settled(billing.charge(coffee, order))

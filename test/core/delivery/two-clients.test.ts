@@ -44,6 +44,7 @@ describe('two clients on one journal', () => {
       return run()
     })
     const { billing, fakeApi } = setUp({ journal })
+
     await leavePending(billing, 20)
     const [one, two] = await settled(Promise.all([billing.resume(), billing.resume()]))
     expect(listed).toBe(1)
@@ -77,6 +78,7 @@ describe('two clients on one journal', () => {
 
   test('a call, a resume and background delivery share one attempt', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 2000 } })
+
     await leavePending(billing, 1)
     const stop = billing.start()
     const [outcome, summary] = await settled(Promise.all([billing.charge(coffee, order), billing.resume()]))
@@ -110,6 +112,7 @@ describe('two clients that drain one journal of 50', () => {
 
   test('settle each entry once, with one key and body, even if leases are ignored', async () => {
     const { billing, anotherClient, fakeApi, journal } = setUp({ fakeApi: { latencyMs: 100 } })
+
     await leavePending(billing, 50)
     const lockless = interceptJournal(journal, async (call, run) => (call.method === 'isGone' ? true : await run()))
     const clients = [anotherClient({ journal: lockless }), anotherClient({ journal: lockless })]
@@ -119,6 +122,7 @@ describe('two clients that drain one journal of 50', () => {
     expect(fakeApi.ledger.effects).toHaveLength(50)
     expect(fakeApi.ledger.duplicates()).toEqual([])
     expect(fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
+
     const views = await listAllEntries(billing)
     expect(views.map((view) => view.state)).toEqual(Array.from({ length: 50 }, () => 'succeeded'))
   })
@@ -134,6 +138,7 @@ describe('a hidden tab, whose timers run once a minute', () => {
       return await run()
     })
     const hidden = anotherClient({ journal: watched }).charge(coffee, order)
+
     await advanceTime(1000)
     const other = anotherClient()
     const stop = other.start()
@@ -143,6 +148,7 @@ describe('a hidden tab, whose timers run once a minute', () => {
     // Nothing renewed the lease; it was long enough from the start.
     expect(writes).toEqual([])
     expect(await settled(hidden)).toMatchObject({ status: 'succeeded', attempts: 1 })
+
     stop()
     expect(fakeApi.ledger.requests).toHaveLength(1)
     expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })
@@ -152,6 +158,7 @@ describe('a hidden tab, whose timers run once a minute', () => {
     const faults = number === 2 ? [status(503, { attempt: 1 })] : []
     const { anotherClient, journal } = setUp({ fakeApi: { faults, latencyMs: 1000 } })
     const first = anotherClient({ retry: { baseDelayMs: 0 } }).charge(coffee, order)
+
     await advanceTime(10)
     const [entry] = await journal.history({ scope: SCOPE, kind: 'charge', operationId: order.operationId })
     expect(entry?.attempts).toHaveLength(number)
@@ -174,6 +181,7 @@ describe('an unexpectedly slow request', () => {
   test('is repeated with the same key by another caller, who gets the same result', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [delay(29_000, { attempt: 1 })] } })
     const one = billing.charge(coffee, order)
+
     await advanceTime(1000)
     const two = anotherClient().charge(coffee, order)
     expect(await settled(two)).toMatchObject({ status: 'succeeded' })
@@ -188,6 +196,7 @@ describe('an unexpectedly slow request', () => {
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '20' } })] },
     })
     const one = billing.charge(coffee, order)
+
     await advanceTime(1000)
     const two = anotherClient().charge(coffee, order)
     expect(await settled(two)).toMatchObject({ status: 'succeeded', attempts: 2 })
@@ -199,6 +208,7 @@ describe('an unexpectedly slow request', () => {
     const { billing, anotherClient, fakeApi, journal } = setUp({ fakeApi: { faults: [delay(20_000, { attempt: 1 })] } })
     const lockless = interceptJournal(journal, async (call, run) => (call.method === 'isGone' ? true : await run()))
     const one = billing.charge(coffee, order)
+
     await advanceTime(1000)
     const two = anotherClient({ journal: lockless, retry: { maxAttempts: 50 } }).charge(coffee, order)
     const outcomes = await settled(Promise.all([one, two]))
@@ -206,6 +216,7 @@ describe('an unexpectedly slow request', () => {
     expect(fakeApi.ledger.requests.length).toBeGreaterThan(1)
     expect(fakeApi.ledger.effects).toHaveLength(1)
     expectIdenticalRequests(fakeApi)
+
     const [view] = await listAllEntries(billing)
     expect(view).toMatchObject({ state: 'succeeded' })
     expect(view?.attempts[0]).toMatchObject({ result: 'succeeded' })
@@ -216,6 +227,7 @@ describe('an unexpectedly slow request', () => {
       client: { fetch: () => new Promise<never>(() => {}), retry: { attemptTimeoutMs: 600_000, deadlineMs: 1000 } },
     })
     void billing.charge(coffee, order)
+
     await advanceTime(2000)
     const next = anotherClient({ fetch: fakeApi.fetch, retry: { deadlineMs: 2_000_000 } })
     expect(await settled(next.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
@@ -227,9 +239,11 @@ describe('an unexpectedly slow request', () => {
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '5' } })] },
     })
     const asked = billing.charge(coffee, order)
+
     await advanceTime(100)
     await settled(billing.close())
     expect(await settled(asked)).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
     const began = performance.now()
     expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(performance.now() - began).toBeLessThan(10_000)
@@ -241,6 +255,7 @@ describe('an unexpectedly slow request', () => {
     })
     const controller = new AbortController()
     const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
+
     await advanceTime(100)
     controller.abort()
     await asked
@@ -257,18 +272,21 @@ describe('two accounts on one journal', () => {
     const { billing, anotherClient, fakeApi } = setUp({
       client: { scope: 'account_a/live', credentials: { authorization: 'Bearer a' } },
     })
+
     await leavePending(billing, 1)
     const asB = anotherClient({ scope: 'account_b/live', credentials: { authorization: 'Bearer b' } })
     expect(await settled(asB.resume())).toMatchObject({
       total: 0,
       elsewhere: [{ endpoint: 'https://billing.test/', scope: 'account_a/live', count: 1 }],
     })
+
     const stop = asB.start()
     await advanceTime(600_000)
     stop()
     expect(fakeApi.ledger.requests).toHaveLength(0)
     expect(await listAllEntries(asB)).toEqual([])
     expect(await asB.find({ kind: 'charge', ...order })).toBeUndefined()
+
     const [mine] = await listAllEntries(billing)
     expect(await asB.find({ key: mine!.key })).toBeUndefined()
     await expect(asB.cancel({ key: mine!.key })).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
@@ -283,6 +301,7 @@ describe('two accounts on one journal', () => {
   test('keeps equal operation IDs apart across accounts, and across test and live mode', async () => {
     const { anotherClient, fakeApi } = setUp()
     const outcomes = []
+
     for (const scope of ['account_a/live', 'account_b/live', 'account_a/test']) {
       outcomes.push(await settled(anotherClient({ scope }).charge({ ...coffee, amount: 100 + outcomes.length }, order)))
     }
@@ -298,11 +317,14 @@ describe('two accounts on one journal', () => {
       fakeApi: { faults: [loseResponse({ attempt: 1 })] },
     })
     scope = 'account_b/live'
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'other-login' })
+
     const stop = billing.start()
     await advanceTime(600_000)
     stop()
     expect(fakeApi.ledger.requests).toHaveLength(0)
+
     scope = SCOPE
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -310,12 +332,14 @@ describe('two accounts on one journal', () => {
 
   test('a client with another base URL sends none of the entries, and the same operation ID conflicts', async () => {
     const { billing, anotherClient, fakeApi } = setUp()
+
     await leavePending(billing, 1)
     const moved = anotherClient({ baseUrl: 'https://elsewhere.test' })
     expect(await settled(moved.resume())).toMatchObject({
       total: 0,
       elsewhere: [{ endpoint: 'https://billing.test/', scope: SCOPE, count: 1 }],
     })
+
     const error: unknown = await settled(moved.charge(coffee, order)).catch((thrown: unknown) => thrown)
     expect(error).toBeInstanceOf(OperationConflictError)
     expect(error).toMatchObject({ fields: ['endpoint'] })
@@ -326,7 +350,9 @@ describe('two accounts on one journal', () => {
   test('sends waiting entries with their old keys after a wrong URL is corrected as the error suggests', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const wrong = anotherClient({ baseUrl: 'https://old.test', retry: { maxAttempts: 1 } })
+
     expect(await settled(wrong.charge(coffee, order))).toMatchObject({ status: 'unknown' })
+
     const error: unknown = await settled(billing.charge(coffee, order)).catch((thrown: unknown) => thrown)
     const [, endpoint] = /endpoint: '([^']+)'/.exec(String(error)) ?? []
     expect(await settled(anotherClient({ endpoint }).charge(coffee, order))).toMatchObject({ status: 'succeeded' })
@@ -337,7 +363,9 @@ describe('two accounts on one journal', () => {
   test('an endpoint with an ID keeps its entries when its URL changes', async () => {
     const { anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const before = anotherClient({ endpoint: 'billing-eu', retry: { maxAttempts: 1 } })
+
     expect(await settled(before.charge(coffee, order))).toMatchObject({ status: 'unknown' })
+
     const after = anotherClient({ endpoint: 'billing-eu', baseUrl: 'https://new.test' })
     expect(await settled(after.resume())).toMatchObject({ succeeded: 1, elsewhere: [] })
     expect(fakeApi.ledger.requests).toHaveLength(2)
@@ -347,6 +375,7 @@ describe('two accounts on one journal', () => {
 
   test('allows the same operation ID on two endpoints only if both have IDs', async () => {
     const { anotherClient, fakeApi } = setUp()
+
     expect(await settled(anotherClient({ endpoint: 'one' }).charge(coffee, order))).toMatchObject({
       status: 'succeeded',
     })
@@ -359,6 +388,7 @@ describe('two accounts on one journal', () => {
 
   test('start() reports entries of other scopes and endpoints without naming them', async () => {
     const { billing, anotherClient } = setUp()
+
     await leavePending(billing, 2)
     const events: unknown[] = []
     const other = anotherClient({ scope: 'other/live' })
@@ -376,18 +406,22 @@ describe('two accounts on one journal', () => {
 test('two clients that start the same operation at once share one entry and key, and charge once', async () => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 50 } })
   const clients = [billing, ...Array.from({ length: 9 }, () => anotherClient())]
+
   const outcomes = await settled(Promise.all(clients.map((client) => client.charge(coffee, order))))
   expect(outcomes.every((outcome) => outcome.status === 'succeeded')).toBe(true)
   expect(new Set(outcomes.map((outcome) => outcome.key)).size).toBe(1)
   expect(fakeApi.ledger.requests).toHaveLength(1)
   expect(await listAllEntries(billing)).toHaveLength(1)
+
   await advanceTime(MAX_LEASE_MS)
   expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test("a caller still waiting for credentials at its deadline gets another client's result", async () => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
+
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred' })
+
   const held = anotherClient({ credentials: () => new Promise(() => {}) })
   const waiting = held.charge(coffee, { ...order, deadlineMs: 5000 })
   await advanceTime(1000)

@@ -43,9 +43,12 @@ describe('a server that accepts connections and never responds', () => {
         mostOpen = Math.max(mostOpen, open)
       })
       const stop = how === 'with' ? billing.start() : () => {}
+
       expect(refusals(await queue(billing, 1, 300))).toEqual([])
+
       await advanceTime(300_000)
       expect(mostOpen).toBeLessThanOrEqual(4)
+
       isSilent = false
       await advanceTime(900_000)
       expect(world.fakeApi.ledger.effects).toHaveLength(300)
@@ -62,10 +65,12 @@ test('sends a burst of background calls concurrently without start(), and then s
     return run()
   })
   const { billing, fakeApi } = setUp({ journal, fakeApi: { latencyMs: 100 } })
+
   await queue(billing, 1, 200)
   // Eight at a time would take 2.5 s, but concurrency starts lower.
   await advanceTime(5000)
   expect(fakeApi.ledger.effects).toHaveLength(200)
+
   await advanceTime(60_000)
   const listed = lists
   await advanceTime(600_000)
@@ -81,6 +86,7 @@ test.each(casesOfRun([1, 5]))('does not treat a failure rate of %i percent as an
       return requests % (100 / perCent) === 0 ? new Response('', { status: 503 }) : await fakeApi.fetch(input, init)
     },
   })
+
   await queue(billing, 1, 1000)
   // 1,000 requests of 20 ms, eight at a time, take 2.5 s. Failed ones add their own backoff.
   await advanceTime(10_000)
@@ -90,6 +96,7 @@ test.each(casesOfRun([1, 5]))('does not treat a failure rate of %i percent as an
 test('does not send older entries without start()', async () => {
   const { anotherClient, fakeApi, billing } = setUp({ fakeApi: { faults: [loseRequest({ attempt: 1 })] } })
   const before = anotherClient({ retry: { maxAttempts: 1 } })
+
   await settled(before.recordUsage(exports, { operationId: 'earlier' }))
   await advanceTime(10)
   fakeApi.faults.clear()
@@ -103,6 +110,7 @@ describe('maxBacklog', () => {
   test('rejects a background call and stores nothing until an entry is delivered', async () => {
     const { billing, fakeApi } = setUp({ client: { maxBacklog: 20 }, fakeApi: { faults: [status(503)] } })
     const stop = billing.start()
+
     const refused = refusals(await queue(billing, 1, 50))
     expect(refused).toHaveLength(30)
     for (const error of refused) {
@@ -110,11 +118,13 @@ describe('maxBacklog', () => {
       expect(error).toMatchObject({ code: 'ERR_BACKPRESSURE', limit: 20, sentByThisCall: false })
     }
     expect(await listAllEntries(billing)).toHaveLength(20)
+
     fakeApi.faults.clear()
     await advanceTime(300_000)
     expect(fakeApi.ledger.effects).toHaveLength(20)
     // Repeat the calls with the same operation IDs.
     expect(refusals(await queue(billing, 31, 50))).toEqual([])
+
     await advanceTime(300_000)
     expect(fakeApi.ledger.effects).toHaveLength(40)
     stop()
@@ -125,10 +135,12 @@ describe('maxBacklog', () => {
       client: { maxBacklog: 1 },
       fakeApi: { faults: [status(503, { times: 5 })] },
     })
+
     await queue(billing, 1, 1)
     expect(refusals(await queue(billing, 2, 2))).toHaveLength(1)
     expect(await queue(billing, 1, 1)).toMatchObject([{ status: 'fulfilled', value: { status: 'queued' } }])
     expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
+
     await advanceTime(300_000)
     expect(fakeApi.ledger.effects).toHaveLength(2)
   })
@@ -147,6 +159,7 @@ describe('maxBacklog', () => {
       return run()
     })
     const { billing } = setUp({ journal, client: { maxBacklog: 500 }, fakeApi: { faults: [status(503)] } })
+
     await queue(billing, 1, 1)
     await advanceTime(100)
     const before = counts
@@ -166,6 +179,7 @@ test('a full background queue does not delay a foreground call', async () => {
     },
   })
   const stop = billing.start()
+
   await queue(billing, 1, 100)
   await advanceTime(1000)
   const began = performance.now()
@@ -185,11 +199,14 @@ describe('close()', () => {
   test('waits for requests in flight and starts no new ones', async () => {
     const { billing, fakeApi } = await slow()
     const began = performance.now()
+
     await settled(billing.close())
     expect(performance.now() - began).toBeLessThanOrEqual(10_000)
+
     const { effects } = fakeApi.ledger
     expect(effects.length).toBeGreaterThan(0)
     expect(effects.length).toBeLessThanOrEqual(8)
+
     await advanceTime(600_000)
     expect(fakeApi.ledger.requests).toHaveLength(effects.length)
   })
@@ -197,12 +214,14 @@ describe('close()', () => {
   test('waits no longer than withinMs, and the next start delivers the rest once', async () => {
     const { billing, anotherClient, fakeApi } = await slow()
     const began = performance.now()
+
     await settled(billing.close({ withinMs: 2000 }))
     expect(performance.now() - began).toBe(2000)
     expect(fakeApi.ledger.effects.length).toBeLessThanOrEqual(8)
     await expect(billing.recordUsage(exports, { operationId: 'late' })).rejects.toMatchObject({
       code: 'ERR_CLIENT_CLOSED',
     })
+
     const stop = anotherClient().start()
     await advanceTime(900_000)
     expect(fakeApi.ledger.effects).toHaveLength(30)

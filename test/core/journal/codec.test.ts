@@ -118,6 +118,7 @@ test.each(SAMPLE_STATES)('rejects a truncated %s entry as damaged', (state) => {
 test('rejects an entry that differs from its columns, naming the key but no values', () => {
   const entry = sampleEntry({ operationId: 'ann@example.com', key: 'key-1' })
   const { key, operationId, version } = entry
+
   expect(decodeEntry(encodeEntry(entry), { key, operationId, version })).toEqual(entry)
   for (const columns of [{ version: 2 }, { operationId: 'bob@example.com' }, { subject: 'exports' }]) {
     const read = (): JournalEntry => decodeEntry(encodeEntry(entry), { key, ...columns })
@@ -144,6 +145,7 @@ test.each(['pending', 'unknown', 'rejected'] as const)(
       evidence: [{ atMs: 1, source: 'decision', found: 'applied', by: 'Ann', why: 'seen', receiptId: 'ch_1' }],
       contradiction: { atMs: 3, attempt: null, word: 'refused', receipt: null, rejection },
     }
+
     for (const way of partsOf(entry)) {
       for (const value of [null, [null]]) {
         const broken = structuredClone(entry) as unknown as Record<string, unknown>

@@ -29,6 +29,7 @@ test('the default journal in an unknown runtime rejects every call and lists the
     journal.knowsSinceMs('charge'),
     journal.isGone('other-owner'),
   ]
+
   for (const call of calls) {
     await expect(call).rejects.toMatchObject({
       code: 'ERR_JOURNAL_UNAVAILABLE',

@@ -91,9 +91,12 @@ describe('opening', () => {
         return late
       })
     })
+
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
+
     const connection = await cameLate
     expect(isClosed(connection)).toBe(false)
+
     fire()
     expect(isClosed(connection)).toBe(true)
     expect(await stored(journal)).toEqual(first)
@@ -140,8 +143,10 @@ describe('opening', () => {
     const other = await openRaw(name)
     const journal = openJournal(name, 300)
     const open = vi.spyOn(IDBFactory.prototype, 'open')
+
     await expect(journal.knowsSinceMs('charge')).rejects.toEqual(unavailable('blocked'))
     expect(open).toHaveBeenCalledTimes(2)
+
     other.close()
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
@@ -154,6 +159,7 @@ describe('opening', () => {
         throw refusal
       },
     })
+
     await expect(journal.insert(claimed(journal), [])).rejects.toEqual(unavailable('unavailable'))
     await expect(journal.knowsSinceMs('charge')).rejects.toMatchObject({ cause: refusal })
   })
@@ -175,7 +181,9 @@ describe('opening', () => {
       setTimeout(() => request.onerror?.(new Event('error')))
       return request
     })
+
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable(fault))
+
     vi.restoreAllMocks()
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
@@ -188,6 +196,7 @@ describe('opening', () => {
       return real.apply(this, args)
     })
     const others = insertAll(journal, many(5))
+
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('unavailable'))
     expect(await others).toEqual([true, true, true, true, true])
   })
@@ -222,9 +231,12 @@ describe('opening', () => {
     onTestFinished(() => deleteDatabase('billonce'))
     const script = await openRaw('billonce')
     const journal = indexedDbJournal()
+
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
+
     await journal.close()
     expect([...script.objectStoreNames]).toEqual([])
+
     script.close()
     await deleteDatabase('billonce:journal')
   })
@@ -263,6 +275,7 @@ describe('a lost connection', () => {
   test('reconnects once for concurrent calls', async () => {
     const connections = spyOnConnections()
     const journal = openJournal()
+
     await journal.insert(first, [])
     connections[0]?.close()
     await Promise.all([
@@ -277,6 +290,7 @@ describe('a lost connection', () => {
   test('reconnects after the browser fires close', async () => {
     const connections = spyOnConnections()
     const journal = openJournal()
+
     await journal.insert(first, [])
     connections[0]?.dispatchEvent(new Event('close'))
     await Promise.resolve()
@@ -288,6 +302,7 @@ describe('a lost connection', () => {
   test('creates a new database after another frame has deleted it', async () => {
     const name = newName()
     const journal = openJournal(name)
+
     await journal.insert(first, [])
     const frame = document.body.appendChild(document.createElement('iframe'))
     onTestFinished(() => frame.remove())
@@ -315,6 +330,7 @@ describe('a lost connection', () => {
     })
     const pay = (): Promise<Outcome> =>
       billing.charge({ amount: 1250, currency: 'eur' }, { operationId: 'order-1', deadlineMs: 10_000 })
+
     expect(await pay()).toMatchObject({ status: 'succeeded', source: 'receiver', receipt: { amount: 1250 } })
     expect(await pay()).toMatchObject({ status: 'succeeded', source: 'receiver', durable: true })
     expect(await pay()).toMatchObject({ status: 'succeeded', source: 'journal' })
@@ -324,6 +340,7 @@ describe('a lost connection', () => {
 
   test('retries an aborted transaction once', async () => {
     const journal = openJournal()
+
     await journal.knowsSinceMs('charge')
     const transactions = onTransaction((transaction, index) => {
       if (index === 0) afterPut(transaction, () => transaction.abort())
@@ -335,6 +352,7 @@ describe('a lost connection', () => {
 
   test('recognizes its own insert and replace after a lost commit event', async () => {
     const journal = openJournal()
+
     await journal.knowsSinceMs('charge')
     const transactions = onTransaction((transaction, index) => {
       if (index % 2 === 0) loseCompletion(transaction)
@@ -347,6 +365,7 @@ describe('a lost connection', () => {
 
   test('recognizes its own removal after a lost commit event', async () => {
     const journal = openJournal()
+
     await insertAll(journal, [first, sampleEntry({ operationId: 'other' })])
     const transactions = onTransaction((transaction, index) => {
       if (index === 0) loseCompletion(transaction)
@@ -360,6 +379,7 @@ describe('a lost connection', () => {
 
   test('retries an aborted removal in full', async () => {
     const journal = openJournal()
+
     await insertAll(journal, many(3))
     const transactions = onTransaction((transaction, index) => {
       if (index === 0) afterPut(transaction, () => transaction.abort())
@@ -375,10 +395,12 @@ describe('a lost connection', () => {
   test('times out if reconnecting hangs', async () => {
     const connections = spyOnConnections()
     const journal = openJournal(newName(), 300)
+
     await journal.insert(first, [])
     connections[0]?.close()
     vi.spyOn(IDBFactory.prototype, 'open').mockImplementation(createHangingRequest)
     await expect(journal.replace(second)).rejects.toEqual(unavailable('timeout'))
+
     vi.restoreAllMocks()
     expect(await journal.replace(second)).toBe(true)
   })
@@ -387,6 +409,7 @@ describe('a lost connection', () => {
 describe('commits', () => {
   test('fails with fault full and stores nothing if the commit exceeds the quota', async () => {
     const journal = openJournal()
+
     await journal.knowsSinceMs('charge')
     let puts = 0
     onTransaction((transaction) => {
@@ -397,6 +420,7 @@ describe('commits', () => {
     })
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('full'))
     expect(puts).toBe(1)
+
     vi.restoreAllMocks()
     expect(await stored(journal)).toBeUndefined()
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
@@ -410,12 +434,14 @@ describe('commits', () => {
       request.addEventListener('success', () => runOutOfSpace(this.transaction))
       return request
     })
+
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('full'))
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
   })
 
   test('fails only the write that exceeds the quota, not the rest of its batch', async () => {
     const journal = openJournal()
+
     await journal.knowsSinceMs('charge')
     const large = sampleEntry({ operationId: 'large', body: 'too large' })
     onTransaction((transaction) => {
@@ -433,25 +459,30 @@ describe('commits', () => {
 
   test('removes nothing if the pruning cutoff cannot be stored', async () => {
     const journal = openJournal()
+
     await insertAll(journal, many(3))
     const sinceMs = await journal.knowsSinceMs('charge')
     onTransaction((transaction) => afterPut(transaction, () => runOutOfSpace(transaction)))
     const namedAtMs = Date.now() + 60_000
     const late = many(3).map((entry) => ({ ...entry, namedAtMs }))
     await expect(journal.remove(late)).rejects.toEqual(unavailable('full'))
+
     vi.restoreAllMocks()
     expect((await journal.list({}, 10)).entries).toEqual(many(3))
     expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
+
     vi.spyOn(IDBObjectStore.prototype, 'put').mockImplementation(() => {
       throw new DOMException('no', 'DataError')
     })
     await expect(journal.remove(late)).rejects.toEqual(unavailable('unavailable'))
+
     vi.restoreAllMocks()
     expect((await journal.list({}, 10)).entries).toEqual(many(3))
   })
 
   test('times out and rolls back a transaction that never finishes', async () => {
     const journal = openJournal(newName(), 300)
+
     await journal.knowsSinceMs('charge')
     onTransaction((transaction) => {
       const store = transaction.objectStore('entries')
@@ -465,16 +496,19 @@ describe('commits', () => {
       afterPut(transaction, goOn)
     })
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('timeout'))
+
     vi.restoreAllMocks()
     expect(await stored(journal)).toBeUndefined()
   })
 
   test('times out on a read request that never completes', { tags: 'full' }, async () => {
     const journal = openJournal(newName(), 300)
+
     await journal.knowsSinceMs('charge')
     vi.spyOn(IDBObjectStore.prototype, 'get').mockImplementation(createHangingRequest)
     await expect(journal.insert(first, [])).rejects.toEqual(unavailable('timeout'))
     await expect(stored(journal)).rejects.toEqual(unavailable('timeout'))
+
     vi.restoreAllMocks()
     expect(await stored(journal)).toBeUndefined()
     expect(await journal.insert(first, [])).toEqual({ inserted: true })
@@ -508,6 +542,7 @@ describe('commits', () => {
 
   test('a version conflict does not fail the other writes in its transaction', async () => {
     const journal = openJournal()
+
     await journal.insert(first, [])
     const transactions = onTransaction(() => {})
     const [others, refused, replaced] = await Promise.all([
@@ -525,8 +560,10 @@ describe('commits', () => {
     const name = newName()
     const journal = openJournal(name)
     const entries = ['charge', 'usage'].flatMap((kind) => many(3, { kind, state: 'succeeded' }))
+
     await insertAll(journal, entries)
     expect(await journal.remove(entries)).toBe(true)
+
     const database = await openRaw(name)
     const store = database.transaction('entries').objectStore('entries')
     const wait = <T>(request: IDBRequest<T>): Promise<T> =>
@@ -542,6 +579,7 @@ describe('commits', () => {
   test('runs concurrent writes to one entry in order', async () => {
     const journal = openJournal()
     const third = sampleEntry({ version: 3, state: 'succeeded' })
+
     const results = await Promise.all([
       journal.insert(first, []),
       journal.insert(first, []),
@@ -557,12 +595,14 @@ describe('commits', () => {
 describe('listing', () => {
   test('lists deliverable entries without reading 2,000 final ones', { tags: 'full', timeout: 30_000 }, async () => {
     const journal = openJournal()
+
     await insertAll(journal, many(2_000, { state: 'succeeded', operationId: 'final' }))
     const deliverable = many(5)
     await insertAll(journal, deliverable)
     const read = countRows()
     expect((await journal.listDeliverable(first, 100)).entries).toEqual(deliverable)
     expect(read.rows).toBe(5)
+
     const { endpoint, scope } = first
     expect(await journal.countOpen()).toEqual([{ endpoint, scope, state: 'pending', count: 5 }])
     expect(read.rows).toBe(5)
@@ -572,6 +612,7 @@ describe('listing', () => {
 
   test('lists open entries by state without reading 2,000 final ones', { tags: 'full', timeout: 30_000 }, async () => {
     const journal = openJournal()
+
     await insertAll(journal, many(2_000, { state: 'succeeded', operationId: 'final' }))
     const open = many(12).map((entry, index) => ({
       ...sampleEntry({ operationId: entry.operationId, state: OPEN_STATES[index % 4] ?? 'pending' }),
@@ -582,6 +623,7 @@ describe('listing', () => {
     const read = countRows()
     expect((await journal.list({ endpoint, scope, states: OPEN_STATES }, 100)).entries).toEqual(open)
     expect((await journal.list({ endpoint, scope, states: OPEN_STATES }, 1)).entries).toEqual(open.slice(0, 1))
+
     const settling = open.filter(({ state }) => state === 'accepted' || state === 'unknown')
     expect((await journal.list({ endpoint, scope, states: ['accepted', 'unknown'] }, 100)).entries).toEqual(settling)
     expect(read.rows).toBe(3 * 12)
@@ -595,6 +637,7 @@ describe('listing', () => {
       const entries = many(450).map((entry, index) =>
         index % 9 === 0 ? { ...sampleEntry({ ...entry, state: 'unknown' }), namedAtMs: entry.namedAtMs } : entry,
       )
+
       await insertAll(journal, entries)
       const filter = { ...scopeOf(first), states: ['pending', 'unknown'] } as const
       for (const limit of [67, 199, 200, 201, 450, 451, 1000])
@@ -612,6 +655,7 @@ describe('listing', () => {
     'stores a write before a scan of %s entries has read them all',
     async (state, filter) => {
       const journal = openJournal()
+
       await insertAll(journal, many(1_000, { state }))
       const read = countRows()
       const scan = journal.list({ ...filter, kind: 'absent' }, 100)
@@ -643,6 +687,7 @@ describe('listing', () => {
 
   test("lists an operation's revisions without reading other operations", async () => {
     const journal = openJournal()
+
     await insertAll(journal, many(50))
     const next = sampleEntry({ revision: 2, namedAtMs: first.namedAtMs + 1 })
     await journal.insert(next, [])
@@ -659,6 +704,7 @@ describe('listing', () => {
     async () => {
       const journal = openJournal()
       const entries = many(450)
+
       await insertAll(journal, entries)
       for (const limit of [67, 150, 199, 200, 201, 400, 450, 451])
         expect(
@@ -685,9 +731,11 @@ describe('leases and Web Locks', () => {
 
   test('acquires the lock before storing its own lease, and not for other entries', async () => {
     const journal = openJournal()
+
     await journal.insert(sampleEntry({ operationId: 'unclaimed' }), [])
     await journal.insert(sampleEntry({ operationId: 'of somebody', state: 'sending' }), [])
     expect(await isHeld(journal.owner)).toBe(false)
+
     const seen: string[] = []
     const request = getMethod(LockManager.prototype, 'request') as (...args: unknown[]) => Promise<unknown>
     vi.spyOn(LockManager.prototype, 'request').mockImplementation(async function (this: LockManager, ...args) {
@@ -701,6 +749,7 @@ describe('leases and Web Locks', () => {
     await journal.insert(claimed(journal), [])
     expect(seen).toEqual(['lock', 'transaction'])
     expect(await isHeld(journal.owner)).toBe(true)
+
     await journal.close()
     await expect.poll(() => isHeld(journal.owner)).toBe(false)
   })
@@ -710,9 +759,11 @@ describe('leases and Web Locks', () => {
     const [journal, elsewhere] = [openJournal(name), openJournal(name)]
     const one = claimed(journal)
     const other = claimed(journal, { operationId: 'other' })
+
     await Promise.all([journal.insert(one, []), journal.insert(other, [])])
     expect(await journal.replace({ ...one, version: 2, claim: null })).toBe(true)
     expect(await isHeld(journal.owner)).toBe(true)
+
     // Another tab takes over, as it may while this page is frozen. This page notices when its next write conflicts.
     const taken = { owner: 'billonce:1-2-3-4#1', untilMs: Date.now() + 60_000 }
     expect(await elsewhere.replace({ ...other, version: 2, claim: taken })).toBe(true)
@@ -726,6 +777,7 @@ describe('leases and Web Locks', () => {
 
   test('releases the lock on pagehide or freeze, and reacquires it on resume', async () => {
     const journal = openJournal()
+
     await journal.insert(claimed(journal), [])
     for (const [away, back, target] of [
       ['pagehide', 'pageshow', globalThis],
@@ -746,12 +798,15 @@ describe('leases and Web Locks', () => {
     const entry = claimed(journal)
     const inserted = journal.insert(entry, [])
     Object.assign(entry, { version: 99 })
+
     expect(await inserted).toEqual({ inserted: true })
     expect((await stored(journal))?.version).toBe(1)
+
     const next = { ...entry, version: 2 }
     const replaced = journal.replace(next)
     Object.assign(next, { version: 99 })
     expect(await replaced).toBe(true)
+
     const gone = [{ ...next, version: 2 }]
     const removed = journal.remove(gone)
     Object.assign(gone[0]!, { version: 99, key: 'other' })
@@ -770,7 +825,9 @@ describe('leases and Web Locks', () => {
   test('treats an owner as gone exactly when its lock is not held', async () => {
     const journal = openJournal()
     const owner = 'billonce:1-2-3-4'
+
     expect(await journal.isGone(owner)).toBe(true)
+
     const frame = document.body.appendChild(document.createElement('iframe'))
     await new Promise((granted) => {
       void frame.contentWindow?.navigator.locks.request(owner, () => {
@@ -779,6 +836,7 @@ describe('leases and Web Locks', () => {
       })
     })
     expect(await journal.isGone(owner)).toBe(false)
+
     frame.remove()
     await expect.poll(() => journal.isGone(owner)).toBe(true)
   })
@@ -792,9 +850,11 @@ describe('leases and Web Locks', () => {
       worker.onmessage = resolve
       worker.onerror = (event) => reject(new Error(event.message))
     })
+
     expect(data).toEqual({ owner: expect.not.stringContaining(journal.owner), inserted: true })
     expect((await stored(journal))?.claim?.owner).toBe(`${data.owner}#1`)
     expect(await journal.isGone(data.owner)).toBe(false)
+
     worker.terminate()
     await expect.poll(() => journal.isGone(data.owner)).toBe(true)
   })
@@ -835,8 +895,10 @@ describe('closing', () => {
       journal.insert(claimed(journal), []).then(() => settled.push('claimed')),
       journal.knowsSinceMs('charge').then(() => settled.push('birth')),
     ]
+
     await journal.close()
     expect(settled.toSorted()).toEqual(['birth', 'claimed', 'inserts'])
+
     await Promise.all(calls)
     await expect(journal.isGone('x')).rejects.toEqual(unavailable('closed'))
   })

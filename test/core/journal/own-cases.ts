@@ -23,6 +23,7 @@ export function testListingOrder(createPlace: CreatePlace): void {
     const entries = ['b1', 'a1', 'c1', 'b2', 'd1', 'a2', 'b3'].map((key, index) =>
       sampleEntry({ key, operationId: key[0]!, revision: Number(key[1]), namedAtMs: 1_760_000_000_000 + index }),
     )
+
     for (const entry of entries) await store.insert(entry, await store.history(entry))
     const { endpoint, scope } = entries[0]!
     const keys = entries.map(({ key }) => key)
@@ -46,6 +47,7 @@ export function testListingOrder(createPlace: CreatePlace): void {
 export function testAtomicRemoval(createPlace: CreatePlace): void {
   test('removes several operations atomically while one is replaced', async () => {
     const stores = await openTwice(createPlace)
+
     for (let round = 0; round < 10; round++) {
       const entry = sampleEntry({ operationId: `order-${round}`, state: 'rejected' })
       const neighbour = sampleEntry({ operationId: `neighbour-${round}`, state: 'rejected' })

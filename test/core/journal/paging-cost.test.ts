@@ -138,6 +138,7 @@ describe.each(Object.entries(JOURNALS))('%s', (_, open) => {
   test.each(Object.entries(LISTINGS))('visits few rows for each page of %s', async (_name, list) => {
     const { journal, counter, measure } = place
     let page: Page | undefined
+
     for (let pages = 0; pages === 0 || (pages < 30 && page?.next); pages++) {
       counter.visits = 0
       await measure(async () => (page = await list(journal, page?.next)))
@@ -171,6 +172,7 @@ describe.each(Object.entries(JOURNALS))('%s', (_, open) => {
     const notes = { onSettled: { unseen: true } } as const
     const entries = listEntries().map((entry) => (isOpen(entry) ? { ...entry, notes } : entry))
     const owed = { ...sampleEntry({ ...large, operationId: 'owed', state: 'succeeded' }), notes }
+
     await Promise.all([...entries, owed].map((entry) => journal.insert(entry, [])))
     expect(await measure(async () => await journal.listUnhandled?.(large, 5))).toMatchObject({ entries: [owed] })
     // A query may visit the row twice: for its ID, and for its columns.
@@ -182,14 +184,17 @@ describe.each(Object.entries(JOURNALS))('%s', (_, open) => {
     const { journal, database } = place
     const listIndexes = () => database.prepare("SELECT name FROM sqlite_schema WHERE type = 'index' ORDER BY 1").all()
     const readAll = () => Promise.all(Object.values(LISTINGS).map(async (list) => await list(journal)))
+
     const [indexes, pages] = [listIndexes(), await readAll()]
     for (const name of indexes.map((index) => String(index['name'])))
       if (/by_state|by_scope|entries_flagged|billonce_prunable/.test(name)) database.exec(`DROP INDEX ${name}`)
     // First while no index can be created.
     database.exec('BEGIN IMMEDIATE; PRAGMA query_only = 1')
     expect(await readAll()).toEqual(pages)
+
     database.exec('PRAGMA query_only = 0; COMMIT')
     expect(listIndexes()).toHaveLength(indexes.length - 3)
+
     await journal.close()
     place = { ...place, journal: place.reopen() }
     expect(await Promise.all(Object.values(LISTINGS).map(async (list) => await list(place.journal)))).toEqual(pages)

@@ -45,9 +45,11 @@ describe.each(['DELETE', 'WAL'])('a libSQL file in %s mode', (mode) => {
       const { path, client, journal, countCommitted } = await setUp()
       const holder = spawn(process.execPath, ['-e', HOLD_LOCK, path, lock])
       const exited = once(holder, 'exit')
+
       await once(holder.stdout, 'data')
       expect(await journal.history(sampleEntry())).toEqual([])
       expect(await journal.insert(sampleEntry(), [])).toEqual({ inserted: true })
+
       await exited
       await client.execute("INSERT INTO notes VALUES ('ours')")
       expect([await countCommitted(), await countCommitted('notes')]).toEqual([1, 1])
@@ -71,12 +73,14 @@ describe.each(['DELETE', 'WAL'])('a libSQL file in %s mode', (mode) => {
       const lock = await other.transaction('write')
       return await batch(statements.with(0, 'PRAGMA busy_timeout = 0'), batchMode).finally(() => lock.close())
     })
+
     expect(await journal.insert(sampleEntry(), [])).toEqual({ inserted: true })
     expect(await countCommitted()).toBe(1)
   })
 
   test('waits for a transaction of the application on the same client, and leaves it intact', async () => {
     const { client, journal, countCommitted } = await setUp()
+
     const transaction = await client.transaction('write')
     await transaction.execute("INSERT INTO notes VALUES ('ours')")
     const inserting = journal.insert(sampleEntry(), [])
@@ -105,10 +109,13 @@ describe.each(['DELETE', 'WAL'])('a libSQL file in %s mode', (mode) => {
     const journal = sqlJournal(
       libsqlDriver({ protocol: 'file', execute: (statement) => client.execute(statement), sync: () => client.sync() }),
     )
+
     expect(await journal.insert(sampleEntry({ operationId: 'order-0' }), [])).toEqual({ inserted: true })
+
     await client.execute('PRAGMA busy_timeout = 0')
     const lock = await other.transaction('write')
     await expect(journal.insert(sampleEntry(), [])).rejects.toThrow('createClient()')
+
     lock.close()
     await expect(journal.insert(sampleEntry(), [])).rejects.toThrow('createClient()')
   })
@@ -132,8 +139,10 @@ test('of two equal writes through expo-sqlite one wins, although another write c
     getAllAsync: async (...args: Parameters<typeof execute>) => (await execute(...args)).rows,
   }
   const journals = [sqlJournal(expoDriver(expo)), sqlJournal(expoDriver(expo))]
+
   const inserts = await Promise.all(journals.map((journal) => journal.insert(sampleEntry(), [])))
   expect(inserts.filter(({ inserted }) => inserted)).toHaveLength(1)
+
   const replaces = await Promise.all(journals.map((journal) => journal.replace(sampleEntry({ version: 2 }))))
   expect(replaces).toEqual([true, false])
   expect(maxRunning).toBe(1)

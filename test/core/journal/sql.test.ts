@@ -65,6 +65,7 @@ describe('when the database fails', () => {
   test('a write reports its real result even if the database response was lost', async () => {
     const journal = sqlJournal(loseEachResponseOnce(createNodeDriver()))
     const [first, second] = [sampleEntry(), sampleEntry({ version: 2, state: 'succeeded' })]
+
     expect(await settled(journal.insert(first, []))).toEqual({ inserted: true })
     expect(await settled(journal.insert(sampleEntry({ body: 'other' }), []))).toEqual({
       inserted: false,
@@ -98,9 +99,11 @@ describe('when the database fails', () => {
     })
     const paymentMethod = stripe.saveCard('pm_card_visa', 'cus_1')
     const order = { amount: 1250, currency: 'eur', customer: 'cus_1', paymentMethod }
+
     expect((await settled(payments.charge('rent-1', order))).status).toBe('paid')
     expect((await settled(payments.charge('rent-1', order))).status).toBe('paid')
     expect((await settled(payments.refund('rent-1', { id: 'return-1' }))).status).toBe('refunded')
+
     await settled(payments.resume())
     expect([stripe.ledger.charges.length, stripe.ledger.refunds.length, onPaid.mock.calls.length]).toEqual([1, 1, 1])
   })
@@ -124,6 +127,7 @@ describe('when the database fails', () => {
   test('an insert is repeated if the conflicting entry is pruned before it can be read', async () => {
     const node = createNodeDriver()
     const other = sqlJournal(node)
+
     await other.insert(sampleEntry(), [])
     const journal = sqlJournal(
       interceptWrites(node, async (_, next) => {
@@ -142,6 +146,7 @@ describe('when the database fails', () => {
       const node = createNodeDriver()
       const entry = sampleEntry({ state: 'succeeded', namedAtMs: Date.now() + 60_000 })
       let writes = 0
+
       await new Promise<void>((died) => {
         const dying = sqlJournal(
           interceptWrites(node, async (_, next) => {
@@ -185,6 +190,7 @@ describe('when the database fails', () => {
 
   test('an error keeps the reason of the driver, but not the values that it quotes', async () => {
     const node = createNodeDriver()
+
     await sqlJournal(node).countOpen()
     const run: SqlDriver['run'] = (_, values) =>
       Promise.reject(new Error(`params: ${values.join()} ${JSON.stringify(values)}`, { cause: new Error('HTTP 401') }))
@@ -201,6 +207,7 @@ test('lists newest first, and counts by state', async () => {
   const entries = (['succeeded', 'pending', 'succeeded'] as const).map((state, index) =>
     sampleEntry({ operationId: `order-${index}`, key: `key-${index}`, state }),
   )
+
   for (const entry of entries) await journal.insert(entry, [])
   const first = await journal.listNewest?.({}, 2)
   const second = await journal.listNewest?.({}, 2, first?.next)
@@ -213,6 +220,7 @@ test('an entry leaves the flagged entries when it is seen, and joins them when i
   const driver = createNodeDriver()
   const journal = sqlJournal(driver)
   const torn = sampleEntry({ operationId: 'torn', state: 'succeeded' })
+
   await journal.insert(torn, [])
   await journal.insert({ ...sampleEntry({ state: 'rejected' }), notes: { unseen: true } }, [])
   await journal.replace(sampleEntry({ state: 'rejected', version: 2 }))

@@ -39,6 +39,7 @@ test.each(Object.entries(forms))('starts the SQLite worker from a server bundle:
     target?: string
     format?: 'es' | 'cjs'
   }
+
   await build({
     configFile: false,
     logLevel: 'error',

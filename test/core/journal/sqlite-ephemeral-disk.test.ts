@@ -144,6 +144,7 @@ test('is quiet about the journal of testing/setup, but not about others in that 
       encoding: 'utf8',
     },
   )
+
   expect(status).toBe(0)
   expect(stderr.match(/(?<=discards the journal )\S+/g)).toEqual([other])
 })

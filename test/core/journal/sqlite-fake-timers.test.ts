@@ -87,11 +87,13 @@ test("uses the faked date as the journal's creation time", async () => {
   vi.useFakeTimers({ toFake: [...TIMERS], now: new Date('2024-02-01T12:00:00Z') })
   const { billing, journal, fakeApi } = setUp()
   fakeApi.faults.add(status(401))
+
   await journal.countOpen()
   vi.setSystemTime(new Date('2024-02-01T12:00:05Z'))
   const usage = { meter: 'calls', quantity: 1, occurredAt: new Date() }
   // An event that seemed older than the journal would be `unknown`, because it might have been sent before.
   expect(await billing.recordUsage(usage, { operationId: 'call-1' })).toMatchObject({ status: 'deferred' })
+
   await billing.close()
   await journal.close()
 })

@@ -98,6 +98,7 @@ describe('a new journal', () => {
   test.skipIf(isWindows)('makes its folder and files accessible only to the owner, regardless of umask', async () => {
     path = join(folder, 'deep', 'er', 'journal.sqlite')
     const umask = process.umask(0)
+
     try {
       await open().insert(sampleEntry(), [])
     } finally {
@@ -116,6 +117,7 @@ describe('a new journal', () => {
     vi.spyOn(process, 'cwd').mockReturnValueOnce(folder)
     const other = sqliteJournal()
     journals.push(journal, other)
+
     await journal.knowsSinceMs('charge')
     await other.knowsSinceMs('charge')
     expect(readdirSync(folder).filter((name) => !name.includes('-'))).toEqual(['.billonce', 'env.sqlite'])
@@ -141,12 +143,14 @@ describe('a new journal', () => {
 describe('an unusable path', { tags: 'full' }, () => {
   test('rejects a path below a file, a folder, and a path in /proc', async () => {
     writeFileSync(join(folder, 'file'), '')
+
     for (const wrong of [join(folder, 'file', 'journal.sqlite'), folder, '/proc/billonce/journal.sqlite']) {
       const journal = open({ path: wrong })
       await expect(journal.insert(sampleEntry(), [])).rejects.toEqual(unavailable('unavailable'))
       await expect(journal.knowsSinceMs('charge')).rejects.toEqual(unavailable('unavailable'))
     }
     await expect(open({ path: folder }).countOpen()).rejects.toThrow(/is a folder/)
+
     // The message has the path and the alternatives.
     const nowhere = open({ path: '/proc/billonce/journal.sqlite' })
     await expect(nowhere.countOpen()).rejects.toThrow(
@@ -161,6 +165,7 @@ describe('an unusable path', { tags: 'full' }, () => {
     await fill(1)
     if (uid.uid !== undefined) chownSync(path, uid.uid, uid.uid)
     chmodSync(folder, 0o555)
+
     for (const target of [join(folder, 'new.sqlite'), join(folder, 'sub', 'new.sqlite'), path]) {
       const program = startProgram(['insert', target], uid)
       expect(await program.ended).toEqual({ code: 0, signal: null, trouble: '' })
@@ -330,6 +335,7 @@ describe('a damaged, foreign or newer file', () => {
           .map((name) => [name, readFileSync(join(folder, name)).toString('base64')]),
       )
     const before = contents()
+
     for (let turn = 0; turn < 2; turn++) {
       const journal = sqliteJournal({ path })
       await expect(journal.insert(sampleEntry(), [])).rejects.toEqual(unavailable(fault))
@@ -359,6 +365,7 @@ describe('a damaged, foreign or newer file', () => {
     const pages = Buffer.alloc(4)
     pages.writeUInt32BE(2 ** 30 / pageSize)
     overwrite(28, pages)
+
     await crash()
     expect((await open().list({}, 1000)).entries).toHaveLength(61)
   })
@@ -383,7 +390,9 @@ describe('an open journal', () => {
       const other = new DatabaseSync(path)
       other.exec('BEGIN IMMEDIATE')
       const impatient = open({ busyTimeoutMs: 50 })
+
       await expect(impatient.insert(sampleEntry({ operationId: 'late' }), [])).rejects.toEqual(unavailable('timeout'))
+
       const patient = open({ busyTimeoutMs: 20_000 })
       let isInserted = false
       const inserting = patient.insert(sampleEntry({ operationId: 'later' }), []).then((result) => {
@@ -392,6 +401,7 @@ describe('an open journal', () => {
       })
       for (let turn = 0; turn < 5; turn++) expect((await patient.list({}, 10)).entries).toHaveLength(1)
       expect(isInserted).toBe(false)
+
       other.exec('COMMIT')
       other.close()
       expect(await inserting).toEqual({ inserted: true })
@@ -402,6 +412,7 @@ describe('an open journal', () => {
   // Windows cannot move an open file.
   test.skipIf(isWindows)('stops writing once its file has been moved away', async () => {
     const journal = open()
+
     await journal.insert(sampleEntry(), [])
     mkdirSync(join(folder, 'aside'))
     for (const end of ['', '-wal', '-shm']) renameSync(path + end, join(folder, 'aside', `journal.sqlite${end}`))
@@ -413,6 +424,7 @@ describe('an open journal', () => {
 
   test('a failed statement does not fail the other writes in its group', async () => {
     const journal = open()
+
     await journal.knowsSinceMs('charge')
     sql(`CREATE TRIGGER refuse BEFORE INSERT ON entries WHEN new.operation_id = 'bad' BEGIN SELECT raise(ABORT, 'refused'); END;
          CREATE TRIGGER undo BEFORE INSERT ON entries WHEN new.operation_id = 'worse' BEGIN SELECT raise(ROLLBACK, 'refused'); END`)
@@ -426,6 +438,7 @@ describe('an open journal', () => {
 
   test('a failed COMMIT rejects every write in the group and stores none', async () => {
     const journal = open()
+
     await journal.knowsSinceMs('charge')
     // A deferred constraint fails at COMMIT, like a full disk.
     sql(`CREATE TABLE parent (id INTEGER PRIMARY KEY);
@@ -442,6 +455,7 @@ describe('an open journal', () => {
   test('lets writes run during a long table scan', { tags: 'full' }, async () => {
     const journal = open()
     const rows = 20_000
+
     await journal.insert(sampleEntry(), [])
     sql(`WITH RECURSIVE n (i) AS (VALUES (2) UNION ALL SELECT i + 1 FROM n WHERE i < ${rows})
          INSERT INTO entries (id, endpoint, key, version, scope, kind, subject, operation_id, state, is_lean, entry)
@@ -462,6 +476,7 @@ describe('an open journal', () => {
 
   test('lists open entries without scanning the final ones', { tags: 'full' }, async () => {
     const journal = open()
+
     await journal.insert(sampleEntry({ state: 'succeeded' }), [])
     sql(`WITH RECURSIVE n (i) AS (VALUES (2) UNION ALL SELECT i + 1 FROM n WHERE i < 20000)
          INSERT INTO entries (id, endpoint, key, version, scope, kind, subject, operation_id, state, is_lean, entry)
@@ -489,6 +504,7 @@ describe('an open journal', () => {
     const entries = Array.from({ length: 600 }, (_, index) =>
       sampleEntry({ operationId: `order-${index}`, state: 'succeeded', body: `pm_TOKEN ${'x'.repeat(index)}` }),
     )
+
     await Promise.all(entries.map((entry) => journal.insert(entry, [])))
     await other.list({}, 10)
     const [kept, lean, gone] = [entries.slice(0, 1), entries.slice(1, 300), entries.slice(300)]
@@ -496,6 +512,7 @@ describe('an open journal', () => {
       lean.map((entry) => journal.replace({ ...entry, version: 2, request: { ...entry.request, body: null } })),
     )
     expect(await journal.remove(gone)).toBe(true)
+
     const left = (): number =>
       readdirSync(folder).reduce(
         (sum, name) => sum + readFileSync(join(folder, name), 'latin1').split('pm_TOKEN').length - 1,
@@ -523,16 +540,20 @@ describe('an open journal', () => {
       journal,
       fetch: fakeApi.fetch,
     })
+
     for (const operationId of ['newer', 'ours'])
       await journal.insert(sampleEntry({ operationId, namedAtMs: Date.now() }), [])
     const text = '[2,{"of":"a newer version"}]'
     sql(`UPDATE entries SET entry = '${text}' WHERE operation_id = 'newer'`)
     expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1, unreadable: 1 })
+
     const again = billing.charge({ amount: 1250, currency: 'eur' }, { operationId: 'newer' })
     await expect(again).rejects.toMatchObject({ fault: 'newer-format', sentByThisCall: false })
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     const db = new DatabaseSync(path, { readOnly: true })
     expect(db.prepare("SELECT entry FROM entries WHERE operation_id = 'newer'").get()).toEqual({ entry: text })
+
     db.close()
     await billing.close()
   })
@@ -540,6 +561,7 @@ describe('an open journal', () => {
   test('a removal that fails halfway removes nothing and does not fail the rest of its group', async () => {
     const journal = open()
     const entries = ['a', 'bad', 'c', 'd'].map((operationId) => sampleEntry({ operationId, state: 'succeeded' }))
+
     await Promise.all(entries.map((entry) => journal.insert(entry, [])))
     const sinceMs = await journal.knowsSinceMs('charge')
     sql(
@@ -552,6 +574,7 @@ describe('an open journal', () => {
       journal.remove(entries.slice(3)),
     ])
     expect(results.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
+
     const left = (await journal.list({}, 10)).entries.map(({ operationId }) => operationId)
     expect(left).toEqual(['a', 'bad', 'c', 'e'])
     expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
@@ -559,6 +582,7 @@ describe('an open journal', () => {
 
   test.runIf(canMountDisk())('fails with fault full on a full disk, and keeps the acknowledged writes', async () => {
     execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=1m,mode=700', 'tmpfs', folder])
+
     try {
       const journal = open()
       const insert = (index: number) =>
@@ -592,6 +616,7 @@ describe('an open journal', () => {
 
 test('lists entries by key prefix, oldest first, across pages', async () => {
   const journal = open()
+
   for (const key of ['a_z', 'abc', 'a_', 'A_1', 'a_other', 'a`', 'a_0']) {
     await journal.insert(sampleEntry({ key, operationId: key, kind: key === 'a_other' ? 'usage' : 'charge' }), [])
   }

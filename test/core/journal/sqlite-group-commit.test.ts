@@ -60,6 +60,7 @@ test.each(['during', 'just before'])(
       writes.commit()
       receive()
     }
+
     expect(answered).toEqual([
       { id: 1, value: null, synchronous: FULL },
       { id: 2, value: true, synchronous: moment === 'during' ? NORMAL : FULL },

@@ -72,6 +72,7 @@ test.each<readonly [string, RegExp]>([
       message: expect.stringMatching(message) as string,
     })
   const client = (): unknown => createBillingClient({ baseUrl: 'https://api.example.com', scope: 'org_42/live' })
+
   expect(client).toThrow(field('BILLONCE_JOURNAL'))
   expect(() => sqliteJournal({ path: text })).toThrow(field('path'))
   expect(client).not.toThrow(/hunter2/i)
@@ -101,6 +102,7 @@ describe.skipIf(isWindows)('a journal that 0.1.0 created at the literal, unparse
     const logger = { warn: vi.fn(), error: vi.fn() }
     setLogger(logger)
     onTestFinished(() => setLogger(undefined))
+
     await sqliteJournal().close()
     expect(logger.warn.mock.calls).toEqual([[expect.stringContaining('/logged/journal.sqlite')]])
     expect(warnings).toEqual([])
@@ -108,6 +110,7 @@ describe.skipIf(isWindows)('a journal that 0.1.0 created at the literal, unparse
 
   test('is ignored with a warning if a journal also exists at the intended path', async () => {
     const right = join(folder, 'right.sqlite')
+
     await leaveJournal(`"${right}"`)
     await leaveJournal('right.sqlite')
     expect(readPlace(`"${right}"`)).toEqual({

@@ -89,7 +89,9 @@ describe.skipIf(process.platform === 'win32')('world-writable paths', () => {
     renameSync(path, join(folder, 'shared', 'theirs.sqlite'))
     symlinkSync(join('shared', 'theirs.sqlite'), path)
     chmodSync(join(folder, 'shared'), 0o777)
+
     await expectRefused(/shared, and could/)
+
     chmodSync(join(folder, 'shared'), 0o700)
     expect((await open().list({}, 10)).entries).toHaveLength(1)
   })
@@ -108,9 +110,12 @@ describe.runIf(isRoot)('several users', () => {
 
   test("rejects another user's default journal unless its path is given explicitly", async () => {
     chmodSync(folder, 0o1777)
+
     expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })
+
     vi.spyOn(process, 'cwd').mockReturnValue(folder)
     await expectRefused(/belongs to user 65533.*pass its path/, {})
+
     // An operator opens the journal by its path, while its owner keeps writing.
     const journal = open({ path: join(folder, '.billonce', 'journal.sqlite') })
     expect((await journal.list({}, 10)).entries).toHaveLength(1)

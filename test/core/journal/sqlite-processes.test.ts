@@ -52,8 +52,10 @@ function expectIntact(): void {
 
 test('eight processes complete 200 operations each without lock errors', { tags: 'full' }, async () => {
   const programs = Array.from({ length: 8 }, (_, index) => startProgram(['bill', path, 200, `p${index}`]))
+
   expect(await Promise.all(programs.map(({ ended }) => ended))).toEqual(programs.map(() => peaceful))
   expect(programs.map(({ lines }) => lines)).toEqual(programs.map(() => [{ done: 200 }]))
+
   const entries = await opened(everything)
   expect(entries).toHaveLength(1600)
   expect(new Set(entries.map(({ key }) => key)).size).toBe(1600)
@@ -69,9 +71,11 @@ test('two competing processes never lease the same entry', async () => {
     return entries.map(({ key }) => key)
   })
   const programs = [startProgram(['claim', path]), startProgram(['claim', path])]
+
   await Promise.all(programs.map((program) => program.printed(1)))
   writeFileSync(`${path}-go`, '')
   expect(await Promise.all(programs.map(({ ended }) => ended))).toEqual([peaceful, peaceful])
+
   const claimed = programs.map(({ lines }) => lines[1] as string[])
   expect(claimed.flat().toSorted()).toEqual(keys.toSorted())
   // The test only proves something if both processes got leases.
@@ -81,6 +85,7 @@ test('two competing processes never lease the same entry', async () => {
 test('sixteen processes can create the same journal concurrently', { tags: 'full' }, async () => {
   const rounds = Math.max(2, shareOf(10))
   const programs = Array.from({ length: 16 }, (_, index) => startProgram(['open', folder, rounds, `p${index}`]))
+
   await Promise.all(programs.map((program) => program.printed(1)))
   for (let round = 0; round < rounds; round++) {
     writeFileSync(join(folder, `go-${round}`), '')
@@ -125,6 +130,7 @@ test('keeps a write if the process is killed right after it was acknowledged', a
 
 test('keeps every acknowledged write when processes are killed at random points', { tags: 'full' }, async () => {
   const acknowledged: string[] = []
+
   for (let round = 0; round < 5; round++) {
     const programs = [0, 1].map((index) => startProgram(['stream', path, 0, `r${round}p${index}`]))
     // Wait for a number of writes instead of a time, so that the test is as strong on a slow disk.
@@ -149,6 +155,7 @@ test('an idle, unclosed journal does not keep the process alive', async () => {
 
 test('reports a lease owner as gone only after its process has exited', async () => {
   const program = startProgram(['owner', path])
+
   await program.printed(1)
   const owner = String(program.lines[0])
   await opened(async (journal) => {

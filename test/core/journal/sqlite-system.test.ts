@@ -36,6 +36,7 @@ test.runIf(canTrace)('holds the write lock for every checkpoint, as SQLite befor
     if (byte === '120') isWriter = type === 'F_WRLCK'
     else if (type === 'F_WRLCK') checkpoints.push(isWriter)
   }
+
   expect(checkpoints.length).toBeGreaterThanOrEqual(2)
   expect(checkpoints).not.toContain(false)
 })
@@ -49,6 +50,7 @@ test.runIf(canTrace)('creates the journal if hard links fail with EISDIR, as on 
 
 test('keeps the WAL small with short-lived writers and an idle reader', async () => {
   const idle = sqliteJournal({ path, busyTimeoutMs: 60_000 })
+
   await idle.countOpen()
   for (let run = 0; run < 4; run++) {
     const journal = sqliteJournal({ path })

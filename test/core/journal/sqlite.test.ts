@@ -49,6 +49,7 @@ describe('sqliteJournal', () => {
 test('yields to the event loop while settling a large batch', async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
   const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
+
   try {
     await journal.countOpen()
     let turn = 0
@@ -77,6 +78,7 @@ test('yields to the event loop while settling a large batch', async () => {
 describe("settle: 'lazy'", () => {
   test('makes a receipt visible to other connections at once, and keeps it after closing', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+
     try {
       const path = join(folder, 'journal.sqlite')
       const entry = sampleEntry({ state: 'sending' })
@@ -98,6 +100,7 @@ describe("settle: 'lazy'", () => {
 
   test.skipIf(!canTrace)('delays the fsync only for receipts, not for attempts or rejections', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+
     try {
       const program = await bundleProgram(join(import.meta.dirname, 'programs/lazy.ts'))
       const counts = { flushed: 0, lazy: 0 }

@@ -51,6 +51,7 @@ describe('canonical JSON', () => {
 
   test('sorts property names by UTF-16 code units, as in RFC 8785', () => {
     const value = { '\u20ac': 1, '\r': 2, '\ufb33': 3, '1': 4, '\u{1f600}': 5, '\u0080': 6, ö: 7 }
+
     expect(Object.keys(JSON.parse(toCanonicalJson(value)) as object)).toHaveLength(7)
     expect([...toCanonicalJson(value).matchAll(/:(\d)/g)].map(([, digit]) => digit)).toEqual([
       '2',
@@ -265,6 +266,7 @@ describe('lossless JSON parsing', () => {
       escaped: '\\"1234567890123456789\\',
       'name 1234567890123456789': ['\\\\', '1234567890123456789:1234567890123456789,'],
     }
+
     expect(parseReceived(JSON.stringify(value))).toEqual(value)
     expect(parseReceived(JSON.stringify(value, null, 2))).toEqual(value)
   })
@@ -331,6 +333,7 @@ describe('fingerprints', () => {
       .digest()
     digest[6] = (digest[6]! & 0x0f) | 0x50
     digest[8] = (digest[8]! & 0x3f) | 0x80
+
     expect(createFingerprint(fields, asked)['metadata']?.replaceAll('-', '')).toBe(
       digest.subarray(0, 16).toString('hex'),
     )

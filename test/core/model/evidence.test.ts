@@ -71,11 +71,13 @@ describe('applying evidence (a webhook, lookup or manual decision)', () => {
       expect(next.evidence).toHaveLength(1)
       return `${next.state}${next.contradiction ? '!' : ''}`
     })
+
     expect(got).toEqual(ends)
   })
 
   test('clears a contradiction only on a manual decision', () => {
     const contradicted = advance(ENTRIES.rejected, event(applied()), LATER_MS)
+
     expect(contradicted.contradiction).toMatchObject({ word: 'succeeded', attempt: null, receipt: { id: 'ch_1' } })
     expect(advance(contradicted, event(applied()), LATER_MS)).toMatchObject({
       state: 'rejected',
@@ -96,6 +98,7 @@ describe('applying evidence (a webhook, lookup or manual decision)', () => {
 
   test('keeps the recorded result when a late response arrives', () => {
     const settled = advance(ENTRIES.unknown, event(applied()), LATER_MS)
+
     expect(advance(settled, replied(1, 'succeeded'), LATER_MS)).toMatchObject({
       state: 'succeeded',
       receipt: { id: 'ch_1' },
@@ -105,6 +108,7 @@ describe('applying evidence (a webhook, lookup or manual decision)', () => {
       state: 'succeeded',
       contradiction: { word: 'refused' },
     })
+
     const ruledOut = advance(ENTRIES.unknown, event(notApplied), LATER_MS)
     expect(advance(ruledOut, replied(1, 'succeeded'), LATER_MS)).toMatchObject({
       state: 'rejected',
@@ -114,6 +118,7 @@ describe('applying evidence (a webhook, lookup or manual decision)', () => {
 
   test('stores the source and the receipt ID, but no body', () => {
     const next = advance(ENTRIES.unknown, event(applied(), decision), LATER_MS)
+
     expect(next.evidence).toEqual([
       {
         atMs: LATER_MS,
@@ -136,6 +141,7 @@ describe('validating evidence (a webhook, lookup or manual decision)', () => {
       found: 'applied',
       receipt: { id: 'ch_1', reply: { id: 'ch_1', ...reply } },
     })
+
     for (const entry of Object.values(ENTRIES)) {
       expect(judged(entry, other({ amount: 5000, currency: 'USD' }))).toEqual({ take: 'applied' })
       expect(judged(entry, other({ amount: 5001 }))).toEqual({ refuse: 'receipt-differs' })
@@ -145,13 +151,17 @@ describe('validating evidence (a webhook, lookup or manual decision)', () => {
 
   test('rejects "not applied" while the entry is pending or a request may be in flight', () => {
     expect(judged(ENTRIES.pending, notApplied)).toEqual({ refuse: 'pending' })
+
     const held = after(named(), { kind: 'began', claim: claim({ untilMs: LATER_MS + 5 }) })
+
     expect(judged(held, notApplied)).toEqual({ refuse: 'being-sent', retryAfterMs: 5 })
     expect(judged(held, notApplied, LATER_MS + 5)).toEqual({ take: 'not-applied' })
+
     const quietAtMs = (lost.lastAmbiguousAtMs ?? 0) + lost.longestRequestMs
     expect(judged(lost, notApplied, quietAtMs - 1)).toEqual({ refuse: 'too-soon', retryAfterMs: 1 })
     expect(judged(lost, notApplied, quietAtMs)).toEqual({ take: 'not-applied' })
     expect(judged(ENTRIES.accepted, notApplied)).toEqual({ take: 'not-applied' })
+
     // A stored failure shows that the server started the request, but not how far it got.
     const failed = after(sending, replied(1, 'recorded-failure'))
     expect(judged(failed, notApplied, NAMED_AT_MS + 2000)).toMatchObject({ refuse: 'too-soon' })
@@ -164,10 +174,13 @@ describe('validating evidence (a webhook, lookup or manual decision)', () => {
 
   test('accepts "not applied" for an accepted entry once no lost attempt can be in flight', () => {
     expect(judged(ENTRIES.accepted, notApplied, NAMED_AT_MS + 2000)).toEqual({ take: 'not-applied' })
+
     const again = after(lost, began, replied(2, 'accepted'))
     const quietAtMs = (again.attempts[0]?.beganAtMs ?? 0) + again.longestRequestMs
+
     expect(judged(again, notApplied, quietAtMs - 1)).toEqual({ refuse: 'too-soon', retryAfterMs: 1 })
     expect(judged(again, notApplied, quietAtMs)).toEqual({ take: 'not-applied' })
+
     // The times of dropped attempts are unknown, so the last ambiguous attempt counts.
     const long = { ...again, droppedInDoubt: 1, lastAmbiguousAtMs: quietAtMs }
     expect(judged(long, notApplied, quietAtMs)).toMatchObject({ refuse: 'too-soon' })
@@ -185,7 +198,9 @@ describe('validating evidence (a webhook, lookup or manual decision)', () => {
 
   test('treats "not found" as "not applied" only after enough lookups and the waiting period, or if conclusive', () => {
     const quietMs = (lost.lastAmbiguousAtMs ?? 0) + rules.delayMs
+
     expect(judged(lost, nothing(), quietMs)).toEqual({ take: 'miss' })
+
     const missed = { ...lost, misses: 2 }
     expect(judged(missed, nothing(), quietMs - 1)).toEqual({ take: 'miss' })
     expect(judged(missed, nothing(), quietMs)).toEqual({ take: 'not-applied' })
@@ -205,6 +220,7 @@ describe('validating evidence (a webhook, lookup or manual decision)', () => {
 describe('pruning', () => {
   test('removes the bodies but keeps key, state, receipt ID and fingerprint', () => {
     const lean = pruneEntry(ENTRIES.succeeded)
+
     expect(lean).toMatchObject({
       state: 'succeeded',
       key: ENTRIES.succeeded.key,

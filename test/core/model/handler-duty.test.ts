@@ -49,6 +49,7 @@ test('a new outcome starts without the result, the runs and the backoff of the p
   const lease = { owner: 'tab#c1', untilMs: 5 }
   const duty = { done: getOutcomeId(rejected), runs: 7, retryAtMs: 9, lease }
   const before = withHandlerState(rejected, duty)
+
   expect(decideNextHandlerState(before, { ...before, misses: 1 }, true)).toBeUndefined()
   expect(decideNextHandlerState(before, withHandlerState(createRevision('succeeded'), duty), false)).toEqual({
     unseen: true,

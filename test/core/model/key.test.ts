@@ -118,6 +118,7 @@ test('derives another key if scope, kind, subject, operation ID or revision diff
     deriveKey({ ...name, operationId: 'p' as OperationId }, 1),
     deriveKey(name, 2),
   ]
+
   expect(new Set([deriveKey(name, 1), ...others]).size).toBe(6)
 })
 
@@ -180,6 +181,7 @@ describe('keys in HTTP headers', () => {
       (character) => character !== '"' && character !== '\\',
     )
     const key = readIdempotencyKey(visible.join(''), { minLength: 1, maxLength: 255 })
+
     expect(key).toHaveLength(92)
     for (const keyFormat of ['bare', 'quoted'] as const) {
       const { name, value } = standard({ keyFormat }).keyHeader(key)

@@ -116,6 +116,7 @@ describe('changed parameters', () => {
     (state) => {
       const there = entry(1, WAYS[state])
       const error = conflictOf([there], wanted({ fingerprint: { ...base.fingerprint, amount: 'x', customer: 'y' } }))
+
       expect(error).toMatchObject({
         code: 'ERR_OPERATION_CONFLICT',
         fields: ['amount', 'customer'],
@@ -433,7 +434,9 @@ test('treats one operationId with two kinds or two subjects as two operations', 
     return { ...name, key: deriveKey(name, 1) }
   }
   const keys = [base.key, usage('exports').key, usage('imports').key]
+
   expect(new Set(keys).size).toBe(3)
+
   const exports = entry(1, [], usage('exports'))
   expect(decideOpening([], wanted({ kind: 'usage', subject: 'imports' }), NOW_MS)).toEqual({
     kind: 'open',

@@ -204,6 +204,7 @@ describe('occurredAt', () => {
       '2026-11-30T12:00:00.000-05:00',
     ]
     const operations = forms.map((occurredAt) => read(usageWrite, { ...fullUsage, occurredAt }))
+
     expect(new Set(operations.map((operation) => encodeJson(operation.fields).body)).size).toBe(1)
     expect(new Set(operations.map((operation) => operation.fingerprint['occurredAt'])).size).toBe(1)
   })
@@ -277,6 +278,7 @@ describe('subjects and compared fields', () => {
     ['credits', creditsWrite, fullCredits],
   ])('fingerprints exactly the given parameters of %s', (_, definition, params) => {
     expect(Object.keys(read(definition, params).fingerprint).toSorted()).toEqual(Object.keys(params).toSorted())
+
     const required =
       definition.kind === 'usage'
         ? ['meter', 'quantity']
@@ -286,6 +288,7 @@ describe('subjects and compared fields', () => {
     const least = Object.fromEntries(
       Object.entries(params).map(([name, value]) => [name, required.includes(name) ? value : undefined]),
     )
+
     expect(Object.keys(read(definition, least).fingerprint).toSorted()).toEqual(required)
   })
 
@@ -317,6 +320,7 @@ describe('subjects and compared fields', () => {
       readParams: (params: { amountCents: number; to: string }) => ({ amount: params.amountCents, to: params.to }),
       readReceipt,
     })
+
     expect(differing((amountCents) => read(payout, { amountCents, to: 'acct_1' }))).not.toEqual([])
   })
 
@@ -331,6 +335,7 @@ describe('subjects and compared fields', () => {
         return this.#amount
       }
     }
+
     expect(differing((amount) => read(charge, new Order(amount)))).not.toEqual([])
   })
 
@@ -436,6 +441,7 @@ describe('defineWrite', () => {
         throw error
       },
     })
+
     expect(() => read(definition, {})).toThrow(error)
   })
 })

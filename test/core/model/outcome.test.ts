@@ -257,6 +257,7 @@ test('a conflict error leaks no body, header or digest', () => {
       NAMED_AT_MS,
     ),
   )
+
   expect(error).toBeInstanceOf(OperationConflictError)
   expect(JSON.stringify([error, String(error)])).not.toContain(SECRET)
 })

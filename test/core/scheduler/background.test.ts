@@ -31,12 +31,14 @@ describe('idempotency key expiry', () => {
     ['9 days', 9 * 24 * HOUR_MS, 'unknown'],
   ])('an entry aged %s is resent only if its idempotency key has not expired', async (_age, ageMs, state) => {
     const world = setUp()
+
     await leaveSending(world)
     await advanceTime(ageMs)
     const { billing, fakeApi, events } = world
     const summary = await settled(billing.resume())
     expect(summary).toMatchObject({ total: 1, [state]: 1 })
     expect(fakeApi.ledger.requests).toHaveLength(state === 'succeeded' ? 1 : 0)
+
     if (state === 'succeeded') return
     expect(summary.needEvidence).toEqual({ accepted: 0, unknown: 1 })
     expect(events).toContainEqual(
@@ -48,10 +50,12 @@ describe('idempotency key expiry', () => {
       reason: 'window-over',
       source: 'journal',
     })
+
     const stop = world.anotherClient().start()
     await advanceTime(HOUR_MS)
     stop()
     expect(fakeApi.ledger.requests).toHaveLength(0)
+
     const next = settled(billing.charge(coffee, { ...order, revision: 2 }))
     await expect(next).rejects.toMatchObject({ reason: 'earlier-revision-open' })
   })
@@ -59,11 +63,13 @@ describe('idempotency key expiry', () => {
   test('counts key expiry from the event time if the event happened before the call', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
     const eventAtMs = Date.now()
+
     await advanceTime(20 * HOUR_MS)
     // The event is older than the call but newer than the journal.
     await settled(billing.charge(coffee, { ...order, eventAtMs }))
     const [view] = await listAllEntries(billing)
     expect(view).toMatchObject({ windowEndsAtMs: eventAtMs + 23 * HOUR_MS, eventAtMs })
+
     await advanceTime(3 * HOUR_MS)
     fakeApi.faults.clear()
     expect(await settled(billing.resume())).toMatchObject({ unknown: 1 })
@@ -72,6 +78,7 @@ describe('idempotency key expiry', () => {
 
   test('does not send if the key expires while credentials are loading', async () => {
     const world = setUp()
+
     await leaveSending(world)
     await advanceTime(23 * HOUR_MS - 5000)
     const slow = world.anotherClient({
@@ -111,9 +118,12 @@ describe('idempotency key expiry', () => {
     })
     const usage = { operationId: 'reading-1' }
     const report = { meter: 'water', quantity: 3 }
+
     expect(await settled(billing.recordUsage(report, usage))).toMatchObject({ status: 'deferred' })
+
     const [view] = await listAllEntries(billing)
     expect(view).toMatchObject({ windowEndsAtMs: null })
+
     await advanceTime(9 * 24 * HOUR_MS)
     expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -123,20 +133,25 @@ describe('idempotency key expiry', () => {
 test('retries an outage with growing delays until the key expires, then leaves the outcome unknown', async () => {
   const { billing, fakeApi, events } = setUp({ fakeApi: { faults: [status(503)] } })
   const stop = billing.start()
+
   const queued = await settled(
     billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true }),
   )
   expect(queued).toMatchObject({ status: 'queued' })
+
   await advanceTime(22 * HOUR_MS)
   const { requests } = fakeApi.ledger
   // At the cap, each delay is random between zero and five minutes.
   expect(requests.length).toBeGreaterThan(250)
   expect(requests.length).toBeLessThan(1500)
   expect(await billing.find({ key: queued.key })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   await advanceTime(3 * HOUR_MS)
   expect(await billing.find({ key: queued.key })).toMatchObject({ delivery: 'ended', reason: 'window-over' })
+
   const last = requests.at(-1)!.atMs
   expect(last).toBeLessThan(requests[0]!.atMs + 23 * HOUR_MS)
+
   const sent = requests.length
   await advanceTime(48 * HOUR_MS)
   expect(requests).toHaveLength(sent)
@@ -148,6 +163,7 @@ test('retries an outage with growing delays until the key expires, then leaves t
 test('charges once if the outage ends before the key expires', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(502, { afterEffect: true })] } })
   const stop = billing.start()
+
   await settled(billing.charge(coffee, { ...order, background: true }))
   await advanceTime(10 * HOUR_MS)
   fakeApi.faults.clear()
@@ -163,10 +179,13 @@ test('start() retries an unfinished call when its retry is due, before the next 
     fakeApi: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '3' } })] },
   })
   const stop = billing.start()
+
   await advanceTime(60_000)
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
+
   await advanceTime(2000)
   expect(fakeApi.ledger.requests).toHaveLength(1)
+
   await advanceTime(5000)
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })
@@ -175,10 +194,12 @@ test('start() retries an unfinished call when its retry is due, before the next 
 
 test('sends a background call at once, even without start()', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
+
   expect(await settled(billing.charge(coffee, { ...order, background: true }))).toMatchObject({
     status: 'queued',
     attempts: 0,
   })
+
   await advanceTime(5000)
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(await settled(billing.charge(coffee, { ...order, background: true }))).toMatchObject({ status: 'succeeded' })
@@ -227,9 +248,11 @@ test('retries a 429 in the background after the delay', async () => {
     fakeApi: { faults: [status(429, { attempt: [1, 2], headers: { 'Retry-After': '120' } })] },
   })
   const stop = billing.start()
+
   await settled(billing.charge(coffee, { ...order, background: true }))
   await advanceTime(100_000)
   expect(fakeApi.ledger.requests).toHaveLength(1)
+
   await advanceTime(300_000)
   expect(fakeApi.ledger.requests).toHaveLength(3)
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -238,12 +261,14 @@ test('retries a 429 in the background after the delay', async () => {
 
 test('each start() delivers the stored entries, and its returned function stops delivery', async () => {
   const world = setUp({ fakeApi: { faults: [status(503)] } })
+
   await leaveSending(world)
   const { billing, fakeApi } = world
   const stop = billing.start()
   const again = billing.start()
   await advanceTime(60_000)
   expect(fakeApi.ledger.requests.length).toBeGreaterThan(2)
+
   stop()
   stop()
   again()
@@ -252,6 +277,7 @@ test('each start() delivers the stored entries, and its returned function stops 
   await advanceTime(HOUR_MS)
   expect(fakeApi.ledger.requests).toHaveLength(sent)
   expect(vi.getTimerCount()).toBe(0)
+
   fakeApi.faults.clear()
   const later = billing.start()
   await advanceTime(2001)
@@ -287,14 +313,17 @@ test('an entry that always fails does not block the others', async () => {
   const fails = { when: (request: { body: string }) => request.body.includes('"cus_bad"') }
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(500, fails)] } })
   const stop = billing.start()
+
   for (let number = 1; number <= 50; number += 1) {
     const params = number === 1 ? { ...coffee, customer: 'cus_bad' } : coffee
     await settled(billing.charge(params, { operationId: `order-${number}`, background: true }))
   }
   await advanceTime(30_000)
   expect(fakeApi.ledger.effects).toHaveLength(49)
+
   await advanceTime(600_000)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
   fakeApi.faults.clear()
   fakeApi.faults.add(status(400, { ...fails, body: { error: { code: 'no' } } }))
   await advanceTime(600_000)
@@ -408,6 +437,7 @@ describe('an idle client rarely reads the journal', () => {
       readParams: (params: { text: string }) => params,
       readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply } : undefined),
     })
+
     const lists = await lookups(async (world) => {
       const other = world.anotherClient({ retry: once, fetch: () => Promise.reject(new TypeError('Failed to fetch')) })
       expect(await settled(other.write(note, { text: 'x' }, order))).toMatchObject({ status: 'unknown' })
@@ -438,6 +468,7 @@ test('skips and reports an entry of an unknown kind, and sends it once the kind 
     readParams: (params: { text: string }) => params,
     readReceipt: (reply) => (typeof reply['id'] === 'string' ? { id: reply['id'], reply } : undefined),
   })
+
   await settled(anotherClient({ retry: once }).write(note, { text: 'x' }, order))
   const stop = billing.start()
   await advanceTime(5000)
@@ -459,6 +490,7 @@ test('leaves the outcome unknown if the dialect of a stored entry is no longer c
 
 test('sends and classifies an entry with the older dialect that it was stored with', async () => {
   const world = setUp()
+
   await leaveSending(world)
   let readBy = 0
   const older = standard()
@@ -504,10 +536,12 @@ test('does not resend a write without a key that a crashed client left in flight
   const usage = [{ meter: 'm', quantity: 1 }, { operationId: 'job-1' }] as const
   const dead = anotherClient({ fetch: () => new Promise<never>(() => {}), retry: { attemptTimeoutMs: 60_000 } })
   void dead.recordUsage(...usage)
+
   await advanceTime(1000)
   const joiner = anotherClient().recordUsage(...usage)
   await advanceTime(30_000)
   expect(fakeApi.ledger.requests).toHaveLength(0)
+
   await settled(joiner)
   await advanceTime(2 * MAX_LEASE_MS)
   expect(await settled(anotherClient().recordUsage(...usage))).toMatchObject({ status: 'unknown', delivery: 'ended' })
@@ -520,6 +554,7 @@ test('may resend a write without a key that the server rejected or did not accep
     fakeApi: { requiresKey: false, faults: [status(429, { request: 1 })] },
   })
   const usage = [{ meter: 'm', quantity: 1 }, { operationId: 'job-1' }] as const
+
   expect(await settled(billing.recordUsage(...usage))).toMatchObject({ status: 'deferred' })
   expect(await settled(billing.recordUsage(...usage))).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -528,6 +563,7 @@ test('may resend a write without a key that the server rejected or did not accep
 
 test('backs off once for all entries during an outage', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
+
   for (let number = 1; number <= 100; number += 1) {
     vi.stubGlobal('navigator', { onLine: false })
     await settled(
@@ -547,12 +583,14 @@ test('backs off once for all entries during an outage', async () => {
 test('queues background calls during an outage instead of sending each at once', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
   const stop = billing.start()
+
   for (let number = 1; number <= 300; number += 1) {
     const usage = { operationId: `job-${number}`, background: true }
     await settled(billing.recordUsage({ meter: 'm', quantity: 1 }, usage))
     await advanceTime(1000)
   }
   expect(fakeApi.ledger.requests.length).toBeLessThan(600)
+
   fakeApi.faults.clear()
   await advanceTime(3_600_000)
   expect(fakeApi.ledger.effects).toHaveLength(300)
@@ -561,6 +599,7 @@ test('queues background calls during an outage instead of sending each at once',
 
 test('emits events for the results of a background scan', async () => {
   const world = setUp({ fakeApi: { faults: [status(503, { attempt: 1 })] } })
+
   await leaveSending(world)
   const stop = world.billing.start()
   await advanceTime(HOUR_MS)
@@ -576,9 +615,11 @@ test('calling the stop function of one start() twice does not stop another start
   const [stopOne, stopOther] = [world.billing.start(), world.billing.start()]
   stopOne()
   stopOne()
+
   await leaveSending(world)
   await advanceTime(MAX_LEASE_MS)
   expect(world.fakeApi.ledger.effects).toHaveLength(1)
+
   stopOther()
   const offline = world.anotherClient({ retry: once, fetch: () => Promise.reject(new TypeError('Failed to fetch')) })
   await settled(offline.charge(coffee, { operationId: 'order-2' }))

@@ -37,6 +37,7 @@ describe('with start()', () => {
   test.each(casesOfRun([500, 502, 504]))('finds the good writes of an outage among 200 that get a %i', async (code) => {
     const world = setUp({ fakeApi: { latencyMs: 50 } })
     const { billing, fakeApi } = world
+
     for (const name of ['broken', 'good', 'broken']) await leave(world, unreachable, name, name === 'good' ? 3 : 100)
     fakeApi.faults.add(status(503))
     billing.start()
@@ -50,6 +51,7 @@ describe('with start()', () => {
   test('retries a good write ahead of many that hang', async () => {
     const world = setUp({ fakeApi: { faults: [status(500, { request: 1 })] } })
     const { fakeApi } = world
+
     await leave(world, { ...unreachable, retry: { maxAttempts: 3 } }, 'broken', 100)
     const billing = world.anotherClient({
       fetch: (input, init) =>
@@ -89,6 +91,7 @@ describe('with start()', () => {
       fakeApi: { requiresKey: false, faults: [status(500)] },
     })
     billing.start()
+
     await advanceTime(1000)
     await record(billing, 'good', 50, true)
     await advanceTime(MINUTE_MS)
@@ -101,6 +104,7 @@ describe('with start()', () => {
       fakeApi: { requiresKey: false },
     })
     billing.start()
+
     await record(billing, 'good', 10)
     await advanceTime(1000)
     fakeApi.faults.add(stall())
@@ -116,10 +120,12 @@ describe('with start()', () => {
       return run()
     })
     const world = setUp({ journal, fakeApi: { faults: [status(503, isBroken)] } })
+
     await leave(world, signedOut, 'broken', 100)
     world.billing.start()
     await advanceTime(10 * MINUTE_MS)
     expect(lists).toBe(1)
+
     await leave(world, signedOut, 'good', 1)
     await advanceTime(10 * MINUTE_MS)
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -133,6 +139,7 @@ describe('with start()', () => {
         isBroken.when({ body: init?.body as string }) ? unreachable.fetch() : fakeApi.fetch(input, init),
     })
     billing.start()
+
     await record(billing, 'broken', 1, true)
     await record(billing, 'good', 3, true)
     await advanceTime(MINUTE_MS)
@@ -147,6 +154,7 @@ describe('with start()', () => {
     })
     const { billing } = setUp({ journal, fakeApi: { faults: [status(500, isBroken)] } })
     billing.start()
+
     for (let second = 0; second < 120; second += 1) {
       await record(billing, second % 4 ? 'good' : 'broken', 1, true)
       await advanceTime(1000)
@@ -157,6 +165,7 @@ describe('with start()', () => {
   test('retries a write that has backed off for long once more before its key expires', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(500, isBroken)] } })
     billing.start()
+
     await record(billing, 'broken', 1, true)
     for (let quarter = 0; quarter < 91; quarter += 1) {
       await record(billing, 'good', 1)
@@ -231,10 +240,12 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
   test('asks once in every poll for all entries, and sends them at the first poll that finds a key', async () => {
     const { billing, ledger, provider } = await setUpBacklog()
     billing.start()
+
     await advanceTime(HOUR_MS)
     provider.calls = 0
     await advanceTime(10 * MINUTE_MS)
     expect(provider.calls).toBe(20)
+
     provider.hasKey = true
     await advanceTime(31_000)
     expect(ledger.effects).toHaveLength(100)
@@ -244,6 +255,7 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
   test.each([true, false])('sends them as soon as a new write finds a key (background: %s)', async (background) => {
     const { billing, client, ledger, provider } = await setUpBacklog()
     billing.start()
+
     await advanceTime(HOUR_MS)
     provider.hasKey = true
     await record(client, 'tokens', 1, background)
@@ -261,6 +273,7 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
 
 test('scattered credential failures do not end a pass of resume()', async () => {
   const world = setUp()
+
   await leave(world, signedOut, 'tokens', 20)
   let calls = 0
   const billing = world.anotherClient({

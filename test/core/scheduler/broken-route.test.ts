@@ -26,6 +26,7 @@ function startWorker(isBroken: (body: string) => boolean) {
 
 test('charges are billed within five minutes while the usage route is down', async () => {
   const worker = startWorker((body) => body.includes('pages'))
+
   for (let n = 1; n <= 600; n += 1) {
     if (n % 100 === 0 && n <= 400) await worker.charge()
     await worker.record(`c${n % 40}`)

@@ -46,6 +46,7 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
     ['makes fetch throw', 4, () => Promise.reject(new Error('Too many subrequests.'))],
   ])('that %s after 20 requests is continued by the next process', async (_name, runs, cutOff) => {
     const { launch, fakeApi } = await setUpBacklog()
+
     for (let run = 0; run < runs + 1 && fakeApi.ledger.effects.length === 0; run += 1) {
       let left = 20
       const process = launch((input, init) => (left-- > 0 ? fakeApi.fetch(input, init) : cutOff()))
@@ -58,6 +59,7 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
 
   test('whose fetch throws after 5 requests gets past entries that always hang', { tags: 'full' }, async () => {
     const { launch, fakeApi } = await setUpBacklog()
+
     for (let run = 0; run < 30 && fakeApi.ledger.effects.length === 0; run += 1) {
       let left = 5
       const process = launch(async (input, init) => {
@@ -85,10 +87,13 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
   ])('ends with its %s, counts what is left, and starts no more requests', async (_name, getOptions) => {
     const { launch, listKeys, fakeApi } = await setUpBacklog(1000)
     const beganAtMs = performance.now()
+
     const summary: ResumeSummary = await settled(launch().resume(getOptions()))
     expect(performance.now() - beganAtMs).toBeLessThanOrEqual(2500)
+
     const succeeded = fakeApi.ledger.effects.length
     expect(summary).toMatchObject({ total: 49, succeeded, waiting: 49 - succeeded, failed: 0 })
+
     const sent = listKeys().length
     await advanceTime(MINUTE_MS)
     expect(listKeys()).toHaveLength(sent)
@@ -103,6 +108,7 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
 
 test('the time limit holds while the journal hangs', async () => {
   const { anotherClient, billing, journal } = setUp({ fakeApi: { faults: [status(503)] } })
+
   await settled(billing.charge(coffee, { operationId: 'order-1' }))
   for (const method of ['countOpen', 'listDeliverable', 'replace']) {
     const hung = interceptJournal(journal, (call, run) => (call.method === method ? new Promise(() => {}) : run()))
@@ -126,6 +132,7 @@ test('a pass that always reaches its limit still looks up unknown entries', asyn
       retry: { maxAttempts: 1 },
     },
   })
+
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, { operationId: 'order-1' }))
   for (let n = 0; n < 5; n += 1)
     await settled(billing.recordUsage({ meter: 'broken', quantity: 1 }, { operationId: `job-${n}` }))
@@ -145,6 +152,7 @@ test('skipOpenBatches leaves a batch that is still collecting', async () => {
 
 test('a background call without start() reads only its own entry, also to retry it', async () => {
   const { anotherClient, journal, fakeApi } = setUp()
+
   await settled(
     anotherClient({ credentials: () => ({ scope: 'nobody', headers: {} }) }).charge(coffee, { operationId: 'old' }),
   )
@@ -165,6 +173,7 @@ test.each([60_000, 700])(
       client: { retry: { maxAttempts: 1 } },
       fakeApi: { faults: [status(429)] },
     })
+
     expect(await settled(billing.charge(coffee, { operationId: 'order-1', deadlineMs }))).toMatchObject({
       status: 'deferred',
     })
@@ -173,6 +182,7 @@ test.each([60_000, 700])(
 
 test('tenants send within the time limit although the backlog takes longer to list', async () => {
   const { anotherClient, journal, fakeApi } = setUp()
+
   for (const scope of ['org_1', 'org_2']) {
     const web = anotherClient({ scope, credentials: () => ({ scope: 'nobody', headers: {} }) })
     for (let n = 0; n < 20; n += 1)

@@ -148,6 +148,7 @@ test('does not poll the journal rapidly for calls queued behind a hanging reques
   })
   const billing = world.anotherClient({ journal })
   const stop = billing.start()
+
   await advanceTime(1000)
   const queued = Array.from({ length: 100 }, (_, number) =>
     billing.charge(coffee, { operationId: `order-${number}`, background: true }),
@@ -157,6 +158,7 @@ test('does not poll the journal rapidly for calls queued behind a hanging reques
   calls = 0
   await advanceTime(20_000)
   expect(calls).toBeLessThan(10)
+
   // The hanging attempt times out, and the others are sent.
   await advanceTime(60_000)
   expect(world.fakeApi.ledger.effects).toHaveLength(100)

@@ -76,6 +76,7 @@ describe('start()', () => {
       const ageMs = nowMs - minute * MINUTE_MS
       if (ageMs < schedule.takeDueAgeMs() && ageMs > 0) ages.push(ageMs)
     }
+
     for (const [index, ageMs] of ages.slice(0, -1).entries())
       expect(ages[index + 1]! - ageMs).toBeLessThanOrEqual(Math.min(Math.max(MINUTE_MS, ageMs / 3), 5 * HOUR_MS))
     expect(Math.ceil(ages.at(-1)! / DAY_MS)).toBe(35)
@@ -87,6 +88,7 @@ describe('start()', () => {
       const { charge, connect, handled, options, provider } = setUp()
       const tenants = createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
       onTestFinished((who === 'tenants' ? tenants : connect()).start())
+
       await advanceTime(70_000)
       await charge('3ds')
       await advanceTime(ageMs)
@@ -98,6 +100,7 @@ describe('start()', () => {
 
   test('asks about an entry of 36 days only when it starts, and about none after its stop', async () => {
     const { billing, call, charge, provider } = setUp()
+
     await charge('3ds')
     await advanceTime(36 * DAY_MS)
     const stop = billing.start()
@@ -110,6 +113,7 @@ describe('start()', () => {
 
   test('asks about older entries as soon as a frozen process goes on', async () => {
     const { billing, charge, handled, provider } = setUp()
+
     await charge('3ds')
     vi.setSystemTime(Date.now() + 2 * DAY_MS)
     billing.start()
@@ -124,6 +128,7 @@ describe('start()', () => {
   test('does not store that a repeated look-up found nothing', async () => {
     const { billing, charge, provider } = setUp({ dialect: cardDialect(byKey), retry: { maxAttempts: 1 } })
     provider.onPost = loseResponse
+
     await charge('ok')
     provider.keys.clear()
     await advanceTime(DAY_MS)
@@ -140,6 +145,7 @@ describe('start()', () => {
       const { journal, read } = createNewestFirst()
       const { billing, call, charge, handled, provider } = setUp({ journal, dialect: cardDialect(byKey) })
       if (kind === 'unknown') provider.onPost = respondWith(200)
+
       await settled(Promise.all(Array.from({ length: isFull ? 2000 : 200 }, (_, index) => call('3ds', `old-${index}`))))
       provider.onPost = undefined
       await advanceTime(2 * DAY_MS)
@@ -163,6 +169,7 @@ describe('start()', () => {
         dialect: cardDialect(byKey),
       })
       billing.start()
+
       await advanceTime(1000)
       await settled(Promise.all(Array.from({ length: 200 }, (_, index) => call('slow', `order-${index}`))))
       await advanceTime(1000)
@@ -180,6 +187,7 @@ describe('start()', () => {
     async () => {
       const { billing, call, provider } = setUp({ dialect: cardDialect(byKey) })
       provider.onPost = respondWith(200)
+
       await settled(Promise.all(Array.from({ length: 40 }, (_, index) => call('ok', `order-${index}`))))
       await advanceTime(6 * MINUTE_MS)
       billing.start()
@@ -203,6 +211,7 @@ describe('start()', () => {
       await advanceTime(10 * MINUTE_MS)
       return spies.map((spy) => spy.mock.calls.length)
     }
+
     const idle = await countReads('ok', noStatusPath)
     expect(await countReads('ok')).toEqual(idle)
     expect(await countReads('3ds', noStatusPath)).toEqual(idle)
@@ -216,8 +225,10 @@ describe('statusPath', () => {
       const { charge, handled, provider, warned } = setUp({
         dialect: cardDialect(options, { statusPath: 'payments/{id}?full=1' }),
       })
+
       await charge('3ds')
       expect(await charge('3ds')).toMatchObject({ status: 'accepted' })
+
       provider.end('paid')
       expect(await charge('3ds')).toMatchObject({ status: 'succeeded' })
       expect(provider.gets).toEqual(['/payments/pay%2F1?full=1', '/payments/pay%2F1?full=1'])
@@ -322,12 +333,15 @@ describe("a webhook's failure", () => {
 
   test('ends the alert of a look-up that found it first', async () => {
     const { billing, charge, provider } = setUp()
+
     await charge('3ds')
     provider.end('failed')
     await settled(billing.resume())
     expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'rejected' }])
+
     await recordEvidence(billing, ref, { source: 'look-up', found: 'not-applied' })
     expect(await settled(findAlerts(billing))).toHaveLength(1)
+
     await recordEvidence(billing, ref, failure)
     expect(await settled(findAlerts(billing))).toEqual([])
   })
@@ -335,6 +349,7 @@ describe("a webhook's failure", () => {
   test("leaves the alert of a person's decision, and of usage", async () => {
     const { billing, fakeApi } = setUpWorld({ client: { retry: { maxAttempts: 1 } } })
     fakeApi.faults.add(savedFailure(500, { times: 2 }))
+
     await settled(billing.charge(coffee, { operationId: ref.operationId }))
     await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: ref.operationId }))
     await advanceTime(HOUR_MS)

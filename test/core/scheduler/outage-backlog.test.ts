@@ -107,6 +107,7 @@ const WITH_HEAD_START = OUTAGES.filter(([, dialect]) => dialect === described ||
 describe('start()', () => {
   test.each(OUTAGES)('keeps its backlog through %s', async (_, dialect, fault) => {
     const { expectRestBilled, open, server, store } = setUpServer(dialect, fault)
+
     await store(60)
     const stop = open().start()
     await runFor(OUTAGE_MS)
@@ -120,6 +121,7 @@ describe('start()', () => {
     vi.stubGlobal('navigator', { product: 'ReactNative', onLine: true })
     const { expectRestBilled, open, server, store } = setUpServer(keyless)
     server.fault = () => (server.billed.length >= 20 ? failWith(status)() : undefined)
+
     await store(60)
     const stop = open().start()
     await runFor(OUTAGE_MS)
@@ -135,6 +137,7 @@ describe('start()', () => {
       const { open, server } = setUpServer(dialect)
       server.fault = (event) => (server.billed.length >= 30 ? fault(event) : undefined)
       const billing = open()
+
       for (let event = 1; event <= 100; event += 1) await record(billing, event)
       await runFor(OUTAGE_MS)
       expect(server.failed.length).toBeGreaterThan(8)
@@ -168,6 +171,7 @@ describe('start()', () => {
   ])('tests the server with a write of another %s first, although newer ones keep coming', async (what, storeGood) => {
     const { open, server } = setUpServer(keyless, (event) => (event > 0 ? failWith(500)() : undefined))
     const billing = open()
+
     for (let event = 1; event <= 50; event += 1) {
       await record(billing, event, what === 'kind' ? `cus_${event}` : 'cus_bad')
       if (event === 10) await storeGood(billing)
@@ -188,6 +192,7 @@ describe('start()', () => {
     ],
   ])('ends its pause after %s', async (_, endPause) => {
     const { open, server, store } = setUpServer(keyless, failWith(502))
+
     await store(10)
     const billing = open()
     const stop = billing.start()
@@ -204,10 +209,12 @@ describe('start()', () => {
 describe('a pass', () => {
   test.each(casesOfRun(OUTAGES))('keeps its backlog through %s', async (_, dialect, fault) => {
     const { expectRestBilled, open, server, store } = setUpServer(dialect, fault)
+
     await store(60, { customer: (event) => `cus_${event >> 2}` })
     const summary = await settled(open().resume())
     const unknown = server.failed.length
     expect(summary).toMatchObject({ total: 60, unknown, waiting: 60 - unknown })
+
     server.fault = undefined
     await settled(open().resume())
     expectRestBilled(8 + TESTS_PER_PASS)
@@ -263,6 +270,7 @@ describe('a pass', () => {
     'bills the others although a few bad customers lead the backlog (%s)',
     async (how) => {
       const { server, store, ...senders } = setUpServer(keyless, (event) => (event <= 60 ? failWith(500)() : undefined))
+
       await store(60, { customer: (event) => `cus_bad_${event % 3}` })
       await store(40, { customer: (event) => `cus_${event % 10}` })
       const onProgress = vi.fn<(progress: unknown) => void>()
@@ -286,6 +294,7 @@ describe('a pass', () => {
     const dialect = standard({ withoutKey: ['sale'] })
     const { open } = setUpServer(dialect, (event) => (event <= 10 ? failWith(500)() : undefined))
     const writer = open({ writes: [sale], credentials: () => Promise.reject(new Error('Signed out.')) })
+
     for (let quantity = 1; quantity <= 60; quantity += 1) {
       await writer.write(sale, { quantity }, { operationId: `sale-${quantity}`, background: true })
       await advanceTime(1)
@@ -309,6 +318,7 @@ describe('a pass', () => {
   test('tests a meter that has not failed before the leftovers of broken ones', async () => {
     const { open } = setUpServer(keyless, (event) => (event <= 90 ? failWith(500)() : undefined))
     const writer = open({ credentials: () => Promise.reject(new Error('Signed out.')) })
+
     for (let quantity = 1; quantity <= 92; quantity += 1) {
       const meter = quantity <= 90 ? `broken-${quantity % 3}` : 'km'
       await writer.recordUsage({ meter, quantity }, { operationId: `trip-${quantity}`, background: true })
@@ -330,6 +340,7 @@ describe('a pass', () => {
   test('still sends other kinds, and ends expired entries', async () => {
     const dialect = standard({ withoutKey: ['usage'], acceptanceMs: { usage: DAY_MS } })
     const { open, store } = setUpServer(dialect, (event) => (event > 0 ? failWith(502)() : undefined))
+
     await store(10)
     const writer = open({ credentials: () => Promise.reject(new Error('Signed out.')) })
     const old = { meter: 'km', quantity: 11, customer: 'cus_1', occurredAt: new Date(Date.now() - DAY_MS / 2) }
@@ -358,6 +369,7 @@ describe('tenants', () => {
     { tags: 'full' },
     async (_, dialect, fault) => {
       const { expectRestBilled, openTenants, server, store } = setUpServer(dialect, fault)
+
       for (let tenant = 0; tenant < 30; tenant += 1) await store(3, { scope: `org_${tenant}` })
       const stop = openTenants().start()
       await runFor(OUTAGE_MS)
@@ -376,6 +388,7 @@ describe('tenants', () => {
       const { openTenants, server, store } = setUpServer(keyless, (event) =>
         bad.has(event) ? failWith(500)() : undefined,
       )
+
       for (let run = 1; run <= 4; run += 1) {
         for (let tenant = 0; tenant < 20; tenant += 1) {
           const customer = (event: number): string => {
@@ -392,6 +405,7 @@ describe('tenants', () => {
 
   test('that are started test the server with one whose writes have not stopped', async () => {
     const { openTenants, server, store } = setUpServer(keyless, (event) => (event <= 100 ? failWith(500)() : undefined))
+
     for (let tenant = 0; tenant < 5; tenant += 1) await store(20, { scope: `org_bad_${tenant}` })
     const tenants = openTenants()
     tenants.start()
@@ -434,12 +448,14 @@ describe('tenants', () => {
 
 test('retryAll queues the rest in an outage, and a second run bills it', async () => {
   const { open, server, store } = setUpServer(keyless, failWith(400))
+
   await store(40)
   await settled(open().resume())
   const decision = { reason: 'rejected', by: 'Ada', why: 'meter added' } as const
   server.fault = failWith(502)
   expect(await settled(retryAll(open(), decision))).toMatchObject({ total: 40, unknown: 3, waiting: 37 })
   expect(await settled(open().resume())).toMatchObject({ total: 37, unknown: 3 })
+
   server.fault = undefined
   expect(await settled(retryAll(open(), decision))).toMatchObject({ total: 34, succeeded: 34 })
   expect(new Set(server.billed).size).toBe(34)

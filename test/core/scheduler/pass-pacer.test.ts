@@ -130,6 +130,7 @@ describe('at a rate limit', { tags: 'full' }, () => {
       return times.filter((atMs) => atMs > Date.now() - 10_000).length > 20 ? reject() : undefined
     })
     const tenants = openTenants()
+
     for (let event = 1; event <= 100; event += 1) {
       await record(tenants.client(`org_${event % 50}`), 1, event)
       await advanceTime(2)
@@ -201,6 +202,7 @@ describe('at a rate limit', { tags: 'full' }, () => {
 
   test('retryAll bills all writes, and counts one that always gets a 429 as waiting', async () => {
     const { open, server, store } = setUpServer(() => Response.json({ error: { code: 'no_meter' } }, { status: 400 }))
+
     await store(60)
     await settled(open().resume())
     const bucket = createBucket(5)
@@ -301,11 +303,13 @@ describe('a pass ends', () => {
 
   test.each(['close', 'abort'])('at once on %s, and sends nothing more', async (how) => {
     const { open, server, store } = setUpServer(createBucket(1, 429, 30))
+
     await store(3)
     const billing = open()
     const controller = new AbortController()
     setTimeout(() => (how === 'close' ? void billing.close() : controller.abort()), 1000)
     expect(await measure(billing.resume({ signal: controller.signal }))).toMatchObject({ ms: 1000, waiting: 2 })
+
     await advanceTime(MINUTE_MS)
     expect([server.billed.length, server.rejections]).toEqual([1, 2])
   })

@@ -21,6 +21,7 @@ test('without start(), sends an entry that was created first but stored last', a
     return await inner.insert(entry, seen)
   }
   const { billing, fakeApi } = setUp({ journal: { ...inner, insert }, fakeApi: { latencyMs: 200 } })
+
   for (const meter of ['first', 'second', 'third']) {
     queue(billing, meter)
     await advanceTime(10)
@@ -36,6 +37,7 @@ test('one slow request does not hold up the queue', async () => {
     return await fakeApi.fetch(url, init)
   }
   const { billing } = setUp({ client: { fetch: fetch as typeof globalThis.fetch } })
+
   for (const meter of ['a', 'b', 'slow']) {
     queue(billing, meter)
     await advanceTime(100)
@@ -54,6 +56,7 @@ test('a failed journal write delays background delivery by at most a second', as
     await (faults-- > 0 ? Promise.reject(createJournalError()) : inner.replace(entry))
   const { billing, fakeApi } = setUp({ journal: { ...inner, replace } })
   const stop = billing.start()
+
   await advanceTime(100)
   queue(billing, 'exports')
   await advanceTime(1000)

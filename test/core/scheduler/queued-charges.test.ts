@@ -68,12 +68,15 @@ async function setUpWaiting(
 test('start() bills 200 queued charges after 70 minutes of timeouts, without a burst at their hour', async () => {
   const { billing, events, fakeApi } = setUpOutage(70 * MINUTE_MS)
   billing.start()
+
   await queue(billing, 200)
   await advanceTime(58 * MINUTE_MS)
   expect(events).toContainEqual(expect.objectContaining({ why: 'timeout' }))
+
   events.length = 0
   await advanceTime(11 * MINUTE_MS)
   expect(events.filter(({ type }) => type === 'attempt-began').length).toBeLessThan(20)
+
   await advanceTime(15 * MINUTE_MS)
   expect(fakeApi.ledger.effects).toHaveLength(200)
 })
@@ -89,6 +92,7 @@ test('start() bills a backlog that an outage of half an hour has pushed past its
 
 test('a cron job whose runs end before the timeout bills every charge', { tags: 'full' }, async () => {
   const { billing, anotherClient, fakeApi } = setUpOutage(80 * MINUTE_MS)
+
   await queue(billing, 100)
   await settled(billing.close({ withinMs: 0 }))
   for (let run = 0; run < 8; run += 1) {
@@ -103,6 +107,7 @@ test('a cron job whose runs end before the timeout bills every charge', { tags: 
 test('charges that an outage outlasts are canceled after 23 hours, without a last attempt', async () => {
   const { billing, journal, fakeApi } = setUp({ client: LONG_KEYS, fakeApi: { faults: [status(503)] } })
   billing.start()
+
   await queue(billing, 200)
   await advanceTime(15 * MINUTE_MS)
   vi.setSystemTime(Date.now() + 22.5 * HOUR_MS)
@@ -163,6 +168,7 @@ test('an outage leaves the limit of a charge on a device', async () => {
 test("an outage leaves the hour of a checkout's tries", async () => {
   const journal = memoryJournal()
   const shop = openShop({ journal, fetch: async () => new Response(null, { status: 502 }) })
+
   await shop.pay('ok')
   shop.billing.start()
   await advanceTime(62 * MINUTE_MS)
@@ -204,6 +210,7 @@ test('failures of usage extend no charge', async () => {
 test('a charge is extended after five minutes, by a scan every five minutes, and only once', async () => {
   const { respond, readHours } = await setUpWaiting({}, LONG_KEYS)
   const hours = []
+
   for (const minutes of [4, 4, 1, 22 * 60]) {
     await advanceTime(minutes * MINUTE_MS)
     await respond([502, 502, 502])
@@ -214,9 +221,11 @@ test('a charge is extended after five minutes, by a scan every five minutes, and
 
 test('an expired charge is extended only after its job has queued it again', async () => {
   const { enqueue, respond, readHours } = await setUpWaiting({}, LONG_KEYS)
+
   await advanceTime(HOUR_MS)
   await respond([502, 502, 502])
   expect(await readHours()).toBe(1)
+
   await enqueue()
   await advanceTime(5 * MINUTE_MS)
   await respond([502])
@@ -248,6 +257,7 @@ test('a charge that has got a 429 keeps its hour', async () => {
 test('a pass counts stored attempts in the order of their times', async () => {
   const { anotherClient, billing, fakeApi, respond, readHours } = await setUpWaiting()
   fakeApi.faults.add(status(401, { when: ({ body }) => body.includes(coffee.customer) }))
+
   for (const operationId of 'ab') await settled(billing.charge(coffee, { operationId }))
   await advanceTime(5 * MINUTE_MS)
   for (let run = 0; run < 3; run += 1) await respond([502], anotherClient())
@@ -285,6 +295,7 @@ test.each([
     return await journal.replace(entry)
   }
   const { anotherClient, respond, readHours } = await setUpWaiting({}, LONG_KEYS, { ...journal, replace })
+
   await advanceTime(5 * MINUTE_MS)
   for (let run = 0; run < 3; run += 1) await respond([502], anotherClient())
   await settled(anotherClient(SIGNED_OUT).resume({ timeLimitMs }))
@@ -293,10 +304,12 @@ test.each([
 
 test('a pass measures the wait up to the latest stored attempt, also if an older entry has it', async () => {
   const { anotherClient, respond, readHours } = await setUpWaiting({}, LONG_KEYS)
+
   await respond([502, 502, 502])
   await advanceTime(5 * MINUTE_MS)
   await settled(anotherClient(SIGNED_OUT).resume())
   expect(await readHours()).toBe(1)
+
   await settled(anotherClient().charge({ ...coffee, customer: 'other-1.' }, { operationId: 'other-1.' }))
   await settled(anotherClient(SIGNED_OUT).resume())
   expect(await readHours()).toBe(23)
@@ -304,6 +317,7 @@ test('a pass measures the wait up to the latest stored attempt, also if an older
 
 test('a pass counts attempts whose process ended before the timeout', async () => {
   const { anotherClient, readHours } = await setUpWaiting({}, LONG_KEYS)
+
   await advanceTime(5 * MINUTE_MS)
   const killed = anotherClient({ fetch: () => new Promise<Response>(() => {}) })
   for (const operationId of 'abc') void killed.charge(coffee, { operationId })

@@ -24,6 +24,7 @@ async function leaveOpen(world: ReturnType<typeof setUp>, payments: readonly str
 
 test('counts the result of each entry in the summary', async () => {
   const world = setUp()
+
   await leaveOpen(world, ['pm_card', 'pm_card', 'pm_declined', 'pm_requires_action', 'pm_processing', 'pm_card'])
   world.fakeApi.faults.add(status(500, { when: (request) => request.number === 1 }))
   const { billing, fakeApi } = world
@@ -47,11 +48,13 @@ test('counts the result of each entry in the summary', async () => {
 
 test('accepted and unknown entries are counted and never sent', async () => {
   const { billing, fakeApi } = setUp()
+
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_requires_action' }, order))
   fakeApi.faults.add(status(422, { body: { error: { code: 'idempotency_key_reused' } } }))
   await settled(billing.charge(coffee, { operationId: 'order-2' }))
   const sent = fakeApi.ledger.requests.length
   expect(await settled(billing.resume())).toMatchObject({ total: 0, needEvidence: { accepted: 1, unknown: 1 } })
+
   const stop = billing.start()
   await advanceTime(3_600_000)
   stop()
@@ -60,6 +63,7 @@ test('accepted and unknown entries are counted and never sent', async () => {
 
 test('entries are sent oldest first', async () => {
   const world = setUp({ client: { concurrency: 1 } })
+
   await leaveOpen(
     world,
     Array.from({ length: 5 }, () => 'pm_card'),
@@ -72,6 +76,7 @@ test('entries are sent oldest first', async () => {
 
 test('reports progress to the end, even if the listener throws', async () => {
   const world = setUp()
+
   await leaveOpen(
     world,
     Array.from({ length: 70 }, () => 'pm_card'),
@@ -93,6 +98,7 @@ test('reports progress to the end, even if the listener throws', async () => {
 
 test('reports progress to both of two concurrent resume() calls', async () => {
   const world = setUp({ fakeApi: { latencyMs: 1000 } })
+
   await leaveOpen(world, ['pm_card', 'pm_card', 'pm_card'])
   const told: ResumeProgress[] = []
   const one = world.billing.resume()
@@ -104,6 +110,7 @@ test('reports progress to both of two concurrent resume() calls', async () => {
 
 test("respects the client's concurrency limit", async () => {
   const world = setUp({ client: { concurrency: 3 }, fakeApi: { latencyMs: 1000 } })
+
   await leaveOpen(
     world,
     Array.from({ length: 12 }, () => 'pm_card'),
@@ -131,6 +138,7 @@ test('sends at once an entry that was scheduled by a clock that ran ahead', asyn
   const { billing, anotherClient, fakeApi } = setUp({
     fakeApi: { faults: [status(429, { attempt: 1, headers: { 'retry-after': '10' } })] },
   })
+
   await settled(billing.charge(coffee, order))
   vi.setSystemTime(Date.now() - 5 * 3_600_000)
   const stop = anotherClient().start()
@@ -143,6 +151,7 @@ test('cancels an expired entry regardless of Retry-After', async () => {
   const { billing, anotherClient } = setUp({
     fakeApi: { faults: [status(429, { headers: { 'retry-after': '600' } })] },
   })
+
   await settled(billing.charge(coffee, { ...order, sendBeforeMs: 60_000 }))
   const stop = anotherClient().start()
   await advanceTime(90_000)
@@ -176,6 +185,7 @@ test('rejects a misspelled option', async () => {
 
 test('counts an entry whose journal write fails, and continues with the others', async () => {
   const world = setUp()
+
   await leaveOpen(world, ['pm_card', 'pm_card', 'pm_card'])
   let begins = 0
   const journal = interceptJournal(world.journal, (call, run) => {
@@ -184,6 +194,7 @@ test('counts an entry whose journal write fails, and continues with the others',
   })
   const summary = await settled(world.anotherClient({ journal }).resume())
   expect(summary).toMatchObject({ total: 3, succeeded: 2, failed: 1 })
+
   await advanceTime(MAX_LEASE_MS)
   expect(await settled(world.billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
   expect(world.fakeApi.ledger.effects).toHaveLength(3)
@@ -191,6 +202,7 @@ test('counts an entry whose journal write fails, and continues with the others',
 
 test('rejects with a typed error if the journal cannot be listed, and works again afterwards', async () => {
   const world = setUp()
+
   await leaveOpen(world, ['pm_card'])
   let fails = true
   const journal = interceptJournal(world.journal, (call, run) => {
@@ -202,12 +214,14 @@ test('rejects with a typed error if the journal cannot be listed, and works agai
     code: 'ERR_JOURNAL_UNAVAILABLE',
     sentByThisCall: false,
   })
+
   fails = false
   expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
 })
 
 test('counts and reports rows that this version cannot read', async () => {
   const world = setUp()
+
   await leaveOpen(world, ['pm_card'])
   const journal = interceptJournal(world.journal, async (call, run) => {
     const result = await run()
@@ -222,6 +236,7 @@ test('counts and reports rows that this version cannot read', async () => {
 
 test('leaves all entries waiting while offline, without using attempts', async () => {
   const world = setUp()
+
   await leaveOpen(world, ['pm_card', 'pm_card'])
   vi.stubGlobal('navigator', { onLine: false })
   try {

@@ -30,11 +30,15 @@ function fill(retries: Record<string, [number, number]>, changedAtMs = Infinity)
 
 test('follows the fewest attempts until a retry fails, then the longest wait until the next one fails', () => {
   const { take, fail } = fill({ a: [8, 2], b: [9, 1], c: [7, 3], d: [3, 4], e: [2, 5], f: [1, 7], g: [1, 6] })
+
   expect(take(2)).toBe('gf')
+
   fail(1)
   expect(take(1)).toBe('e')
+
   fail(2)
   expect(take(2)).toBe('ba')
+
   fail(5)
   expect(take(3)).toBe('dc')
 })
@@ -55,6 +59,7 @@ test('a write that got four errors goes before one that timed out twice', () => 
     if (isDeliverable(entry)) queue.add(entry, NOW_MS, 0)
   }
   queue.sort(NOW_MS, Infinity)
+
   expect(queue.take('retry', NOW_MS)?.key).toBe('unlucky')
   expect(queue.take('retry', NOW_MS)?.key).toBe('hangs')
 })

@@ -30,6 +30,7 @@ test('clients that start together make one journal call', async () => {
 
 test('idle clients that started at different times make one call per poll, and still find new entries', async () => {
   const world = setUpCounting()
+
   for (let number = 0; number < 20; number += 1) {
     world.anotherClient({ scope: `org_${number}` }).start()
     await advanceTime(1300)
@@ -37,6 +38,7 @@ test('idle clients that started at different times make one call per poll, and s
   world.calls.length = 0
   await advanceTime(300_000)
   expect(world.calls).toHaveLength(10)
+
   await leaveCharge(world, 'org_7')
   await advanceTime(30_500)
   expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -55,11 +57,13 @@ test("start() finds an entry that was stored after another client's last poll", 
 test('emits one "left-alone" event for all entries of other scopes, and again only if the count changes', async () => {
   const world = setUp()
   const counts = (): number[] => world.events.flatMap((event) => (event.type === 'left-alone' ? [event.count] : []))
+
   for (const scope of ['a', 'b']) await leaveCharge(world, scope)
   world.billing.start()
   await advanceTime(300_000)
   await settled(world.billing.resume())
   expect(counts()).toEqual([2])
+
   await leaveCharge(world, 'a', 'order-2')
   await advanceTime(300_000)
   await settled(Promise.all(['a', 'b'].map((scope) => world.anotherClient({ scope }).resume())))

@@ -14,6 +14,7 @@ test.each([500, 403])('a hundred operations that always get a %i do not starve n
     fakeApi: { faults: [status(code, { when: ({ body }) => body.includes('broken') })] },
   })
   const before = anotherClient({ retry: { maxAttempts: 1 } })
+
   for (let number = 1; number <= 100; number += 1)
     await settled(before.recordUsage({ meter: 'broken', quantity: 1 }, { operationId: `broken-${number}` }))
   await before.close()
@@ -36,6 +37,7 @@ test('after hours of 503, reaches a good operation behind failing ones at the pa
   fakeApi.faults.add(status(503, { when: () => isDown }))
   fakeApi.faults.add(status(500, { when: ({ body }) => body.includes('broken') }))
   const stop = billing.start()
+
   for (let number = 0; number <= 40; number += 1) {
     const usage = { meter: number < 40 ? 'broken' : 'exports', quantity: 1 }
     await settled(billing.recordUsage(usage, { operationId: `job-${number}`, background: true }))

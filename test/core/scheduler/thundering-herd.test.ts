@@ -95,10 +95,12 @@ async function started(): Promise<{ world: World; billing: BillingClient; stop: 
 test('a foreground call and resume() do not wait for the startup backlog', async () => {
   const { world, billing, stop } = await started()
   const beganAtMs = Date.now()
+
   expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject({ status: 'succeeded' })
   expect(await settled(billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'trip-19' }))).toMatchObject({
     status: 'succeeded',
   })
+
   await settled(billing.resume())
   expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS + 1)
   expect(Date.now() - beganAtMs).toBeLessThan(100)
@@ -107,10 +109,12 @@ test('a foreground call and resume() do not wait for the startup backlog', async
 
 test('delays new entries only while the startup backlog is being spread', async () => {
   const { world, billing, stop } = await started()
+
   await advanceTime(1)
   await settled(billing.charge(coffee, { operationId: 'order-1', background: true }))
   await advanceTime(15_000)
   expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS + 1)
+
   await settled(billing.charge(coffee, { operationId: 'order-2', background: true }))
   await advanceTime(0)
   expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS + 2)
@@ -120,16 +124,20 @@ test('delays new entries only while the startup backlog is being spread', async 
 test('two tabs on one journal send the startup backlog barely faster than one', async () => {
   const { world, stop } = await started()
   const stopOther = world.anotherClient().start()
+
   await advanceTime(5000)
   expect(world.fakeApi.ledger.requests.length).toBeLessThan(15)
+
   await advanceTime(10_000)
   expect(world.fakeApi.ledger.effects).toHaveLength(RECORDS)
+
   stop()
   stopOther()
 })
 
 test('sends a single entry within two seconds of start()', async () => {
   const waits: number[] = []
+
   for (let time = 0; time < 20; time += 1) {
     const world = setUp()
     vi.stubGlobal('navigator', { onLine: false })
@@ -151,6 +159,7 @@ test("delays a busy worker's long backlog by at most two seconds", { tags: 'full
   const queued = Array.from({ length: 2000 }, (_, number) =>
     world.billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: `trip-${number}`, background: true }),
   )
+
   await advanceTime(1000)
   await Promise.all(queued)
   await settled(world.billing.close())

@@ -49,10 +49,12 @@ describe('a handler that ends its process', () => {
 
   test('counts as due while it waits, and is done after a fix', async () => {
     const { runProcess, billing, shop } = await setUpCrashes()
+
     for (let run = 0; run < 3; run += 1) await runProcess(ways['start()'])
     shop.work = () => {}
     await advanceTime(5 * MINUTE_MS)
     expect(await settled(billing.resume())).toMatchObject({ handlersDue: 1 })
+
     billing.start()
     await advanceTime(5 * MINUTE_MS - 10_000)
     expect(shop.handled).toEqual(['order-1 succeeded'])
@@ -101,6 +103,7 @@ describe('a handler that outlasts its minute', () => {
     const { billing, shop, journal } = setUpShop()
     shop.work = () => sleep(70_000)
     billing.start()
+
     await settled(billing.charge(coffee, order))
     await advanceTime(60 * MINUTE_MS)
     // The retry had begun before the first run resolved.
@@ -110,6 +113,7 @@ describe('a handler that outlasts its minute', () => {
 
   test('is done although the pass that ran it has ended', async () => {
     const { shop, journal, fakeApi, leaveDue } = setUpShop()
+
     await leaveDue('order-1', { scope: 'a' })
     const { onSettled } = shop
     const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, ...signedOut, onSettled })
@@ -125,6 +129,7 @@ describe('a handler that outlasts its minute', () => {
       shop.handled.length > 0 ? Promise.reject(createJournalError()) : run(),
     )
     shop.work = () => sleep(70_000).then(() => what === 'it rejects' && fail())
+
     await settled(anotherClient({ journal: failing }).charge(coffee, order))
     await advanceTime(60 * MINUTE_MS)
     expect(await listAlerts(journal)).toEqual(['callback-due'])
@@ -133,6 +138,7 @@ describe('a handler that outlasts its minute', () => {
   test.each(['due', 'done'])('leaves a newer outcome %s', async (state) => {
     const { billing, anotherClient, shop } = setUpShop()
     shop.work = ({ status }) => status === 'canceled' && sleep(70_000)
+
     await settled(anotherClient(signedOut).charge(coffee, order))
     await settled(billing.cancel(orderRef))
     await advanceTime(MINUTE_MS)
@@ -145,6 +151,7 @@ describe('a handler that outlasts its minute', () => {
   test.each(['the same', 'another'])('leaves the lease of its retry in %s client', async (which) => {
     const { billing, anotherClient, shop } = setUpShop()
     shop.work = ({ status }) => status === 'canceled' && sleep(shop.begun.length === 1 ? 70_000 : 30_000)
+
     await settled(anotherClient(signedOut).charge(coffee, order))
     await settled(billing.cancel(orderRef))
     await advanceTime(MINUTE_MS)
@@ -161,6 +168,7 @@ test.each([
   ['hangs', hang],
 ])('logs runs 1, 2, 4, 8 and 16 of a handler that %s, and the first failure after a restart', async (_, work) => {
   const { anotherClient, shop, leaveDue } = setUpShop()
+
   await leaveDue('order-1')
   const loggedRuns: number[] = []
   shop.logged.mockImplementation(() => void loggedRuns.push(shop.begun.length))
@@ -172,6 +180,7 @@ test.each([
 
 test('tenants.start() retries handlers again after a stop', async () => {
   const { shop, journal, fakeApi, leaveDue } = setUpShop()
+
   await leaveDue('order-1', { scope: 'a' })
   const { onSettled } = shop
   const tenants = createTenants({ baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, ...signedOut, onSettled })
@@ -181,6 +190,7 @@ test('tenants.start() retries handlers again after a stop', async () => {
   stop()
   await advanceTime(5 * MINUTE_MS)
   expect(shop.begun).toHaveLength(1)
+
   tenants.start()
   await advanceTime(10_000)
   expect(shop.handled).toEqual(['order-1 succeeded'])

@@ -117,6 +117,7 @@ test(
     const open = () => closeLater(postgres.postgresJournal({ pool, schema: 'billonce', pollMs: 20 }))
     const { billing, anotherClient, shop, fakeApi } = setUpShop({ journal: open() })
     const orders = Array.from({ length: 30 }, (_, index) => `order-${index}`)
+
     const transaction = await pool.connect()
     for (const operationId of [...orders, 'rolled-back']) {
       await transaction.query('BEGIN')
@@ -128,6 +129,7 @@ test(
     const sender = anotherClient({ onSettled: undefined })
     await Promise.all(orders.slice(15).map((operationId) => sender.charge(coffee, { operationId })))
     expect(shop.begun).toEqual([])
+
     shop.work = () => sleep(20)
     const workers = [anotherClient({ journal: open() }), anotherClient({ journal: open() })]
     for (const worker of workers) worker.start()

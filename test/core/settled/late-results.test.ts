@@ -59,8 +59,10 @@ describe('the order ships once', () => {
     const { billing, shop, fakeApi } = world
     const dying = startCrashableClient(world, { onSettled: shop.onSettled }, point)
     void dying.billing.charge(coffee, order).catch(() => {})
+
     await advanceTime(0)
     expect(dying.isDead()).toBe(true)
+
     billing.start()
     await advanceTime(10 * MINUTE_MS)
     expect(shop.handled).toEqual(Array(runs).fill(shipped[0]))
@@ -71,7 +73,9 @@ describe('the order ships once', () => {
     const { billing, shop, fakeApi } = setUpShop()
     billing.start()
     shop.work = fail
+
     expect((await settled(billing.charge(coffee, order))).status).toBe('succeeded')
+
     shop.work = () => {}
     await advanceTime(3000)
     expect(shop.handled).toEqual(shipped)
@@ -95,8 +99,10 @@ describe('the order ships once', () => {
       return await run()
     })
     const { billing, shop } = setUpShop({ journal })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', durable: false })
     expect(shop.begun).toEqual([])
+
     isFailing = false
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 1, handlersDue: 0 })
     expect(shop.begun).toEqual(shipped)
@@ -108,6 +114,7 @@ describe('what a handler gets', () => {
     const { billing, shop, fakeApi } = setUpShop()
     fakeApi.faults.add(wrongReceipt({ fields: { client_secret: 'pi_secret' } }))
     shop.work = fail
+
     const returned = await settled(billing.charge(coffee, order))
     await settled(billing.resume())
     const [prompt, late] = shop.calls
@@ -139,6 +146,7 @@ describe('what a handler gets', () => {
         note: (outcome, write) => got.push(outcome.status, write),
       },
     })
+
     await settled(billing.consumeCredits({ amount: 4 }, order))
     await settled(billing.write(note, { till: 'front' }, order))
     await settled(billing.charge(coffee, order))
@@ -166,6 +174,7 @@ describe('what a handler gets', () => {
     }
     const parcels: string[] = []
     const { billing } = setUpShop({ client: { onSettled: new Shipping(parcels) } })
+
     await settled(billing.charge(coffee, order))
     expect(parcels).toEqual(['order-1'])
   })
@@ -194,14 +203,17 @@ describe('which outcomes are handled', () => {
   test('nothing while a write is accepted or unknown, and then what evidence says', async () => {
     const { billing, shop, fakeApi } = setUpShop()
     billing.start()
+
     await settled(billing.charge({ ...coffee, paymentMethod: 'pm_processing' }, order))
     fakeApi.faults.add(wrongReceipt({ fields: { amount: 1 } }))
     await settled(billing.charge(coffee, { operationId: 'order-2' }))
     await advanceTime(10 * MINUTE_MS)
     expect(shop.begun).toEqual([])
+
     shop.work = () => new Promise((resolve) => setTimeout(resolve, 1000))
     await settled(recordEvidence(billing, orderRef, { source: 'webhook', found: 'not-applied' }))
     expect(shop.handled).toEqual(['order-1 rejected'])
+
     await settled(reconcile(billing, (entry) => ({ found: 'applied', receipt: { id: entry.key } })))
     expect(shop.handled).toEqual(['order-1 rejected', 'order-2 succeeded'])
   })
@@ -239,6 +251,7 @@ describe('which outcomes are handled', () => {
       const { billing, anotherClient, shop, fakeApi, journal } = setUpShop({ client: { operationIds: 'local' } })
       fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
       shop.work = fail
+
       await settled(billing.charge(coffee, order))
       const support = anotherClient(withoutHandler)
       await advanceTime(5 * MINUTE_MS)
@@ -257,6 +270,7 @@ describe('which outcomes are handled', () => {
     // With such a server, a second card may be tried while the first is open.
     const dialect = { ...standard(), takesByName: true }
     fakeApi.faults.add(loseResponse({ times: 1 }))
+
     await settled(anotherClient({ dialect, retry: { maxAttempts: 1 } }).charge(coffee, order))
     const page = anotherClient({ dialect, ...signedOut })
     await settled(page.charge({ ...coffee, paymentMethod: 'pm_other' }, order))
@@ -266,6 +280,7 @@ describe('which outcomes are handled', () => {
     expect(await listAlerts(journal)).not.toContain('callback-due')
     expect(await settled(page.resume())).toMatchObject({ handlersDue: 0 })
     expect(shop.begun).toEqual([])
+
     const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1' } } as const
     await settled(recordEvidence(page, { ...orderRef, revision: 1 }, evidence))
     await settled(page.resume())
@@ -275,6 +290,7 @@ describe('which outcomes are handled', () => {
   test('adding a handler replays no history, and reaches the writes that are still open', async () => {
     const { billing, anotherClient, shop } = setUpShop()
     const [old, oldOffline] = [anotherClient(withoutHandler), anotherClient({ ...withoutHandler, ...signedOut })]
+
     await settled(old.charge(coffee, { operationId: 'paid' }))
     await settled(old.charge(declined, { operationId: 'declined' }))
     await settled(oldOffline.charge(coffee, order))
@@ -298,6 +314,7 @@ describe('which outcomes are handled', () => {
   test("a meter's batch once, also if a process without the handler sends it", async () => {
     const { billing, anotherClient, shop } = setUpShop()
     const exports = meter(billing, 'exports')
+
     await settled(exports.add(2))
     await settled(exports.add(3))
     await settled(billing.close())
@@ -315,8 +332,10 @@ describe('which outcomes are handled', () => {
       return await run()
     })
     const { billing, shop } = setUpShop({ journal })
+
     await expect(settled(meter(billing, 'exports').add())).rejects.toMatchObject({ counted: 'no' })
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'canceled' }])
+
     await settled(billing.resume())
     expect(shop.begun).toEqual([])
   })
@@ -324,11 +343,13 @@ describe('which outcomes are handled', () => {
   test('prune keeps a due entry whole, even after its alert was acknowledged', async () => {
     const { billing, shop, journal } = setUpShop()
     shop.work = fail
+
     await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, order))
     await advanceTime(50 * DAY_MS)
     const [alert] = await findAlerts(journal)
     if (alert && 'key' in alert) await acknowledgeAlert(journal, alert, byAda)
     expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
+
     shop.work = () => {}
     await settled(billing.resume())
     expect(shop.calls.at(-1)?.[1].request.body).toMatchObject({ quantity: 3 })

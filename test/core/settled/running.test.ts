@@ -44,6 +44,7 @@ describe('a call', () => {
         .then(() => controller.abort())
         .then(hang)
     const charging = billing.charge(coffee, { ...order, signal: controller.signal })
+
     expect(await measureMs(charging)).toBe(100)
     expect((await charging).status).toBe('succeeded')
   })
@@ -51,13 +52,17 @@ describe('a call', () => {
   test('that is repeated runs the handler only if it is due', async () => {
     const { billing, shop } = setUpShop()
     shop.work = fail
+
     await settled(Promise.all([billing.charge(coffee, order), billing.charge(coffee, order)]))
     expect(shop.begun).toHaveLength(1)
+
     await settled(billing.charge(coffee, { ...order, background: true }))
     await advanceTime(0)
     expect(shop.begun).toHaveLength(2)
+
     shop.work = () => sleep(1000)
     expect(await measureMs(billing.charge(coffee, order))).toBe(1000)
+
     await settled(billing.charge(coffee, order))
     expect(shop.begun).toHaveLength(3)
   })
@@ -68,7 +73,9 @@ describe('a call', () => {
       await billing.charge(coffee, { ...order, revision: 2 })
       if (outcome.status === 'succeeded') await billing.resume()
     }
+
     expect(await measureMs(billing.charge(declined, order))).toBe(0)
+
     await advanceTime(0)
     expect(shop.handled).toEqual(['order-1 rejected', 'order-1 succeeded'])
     expect(shop.mostRunning).toBe(1)
@@ -101,6 +108,7 @@ describe('a call', () => {
     async (call) => {
       const { billing, anotherClient, shop } = setUpShop()
       shop.work = () => sleep(2000)
+
       await settled(anotherClient(signedOut).charge(coffee, order))
       if (call === 'charge') await settled(anotherClient(withoutHandler).cancel(orderRef))
       const asking = call === 'cancel' ? billing.cancel(orderRef) : billing.charge(coffee, order)
@@ -123,9 +131,11 @@ describe('a call', () => {
     const journal = interceptJournal(memoryJournal(), ({ method }, run) => (methods.push(method), run()))
     const { billing, shop } = setUpShop({ journal })
     shop.work = () => sleep(100)
+
     expect(await measureMs(Promise.all(ids(20).map((operationId) => billing.charge(coffee, { operationId }))))).toBe(
       100,
     )
+
     await advanceTime(0)
     expect(methods.toSorted()).toEqual([...Array(20).fill('insert'), ...Array(40).fill('replace')])
   })
@@ -147,8 +157,10 @@ test('a client without the option stores no duty, and never lists any', async ()
   const journal = interceptJournal(store, ({ method }, run) => (methods.add(method), run()))
   const { billing } = setUp({ journal })
   billing.start()
+
   await settled(billing.charge(coffee, order))
   expect(await settled(billing.resume())).not.toHaveProperty('handlersDue')
+
   await advanceTime(2 * MINUTE_MS)
   expect(methods).not.toContain('listUnhandled')
   expect((await store.list({}, 10)).entries.map(({ notes }) => notes)).toEqual([undefined])
@@ -157,12 +169,14 @@ test('a client without the option stores no duty, and never lists any', async ()
 describe('resume()', () => {
   test('tries each outcome once, without credentials, and counts those that are left', async () => {
     const { anotherClient, shop, leaveDue } = setUpShop()
+
     for (const id of ids(12)) await leaveDue(id)
     shop.work = ({ operationId }) => sleep(10_000).then(() => operationId.endsWith('1') && fail())
     const billing = anotherClient(signedOut)
     expect(await settled(billing.resume())).toMatchObject({ total: 0, handlersDue: 2 })
     expect(shop.begun).toHaveLength(12)
     expect(shop.mostRunning).toBe(8)
+
     shop.work = () => {}
     expect(await settled(billing.resume())).toMatchObject({ handlersDue: 0 })
     expect(shop.handled).toHaveLength(12)
@@ -178,14 +192,17 @@ describe('resume()', () => {
 
   test('starts no handler after its time limit, and the next pass begins with the untried ones', async () => {
     const { anotherClient, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
+
     for (const id of ids(4)) await leaveDue(id)
     shop.work = () => sleep(10_000).then(fail)
     const resuming = anotherClient().resume({ timeLimitMs: 5000 })
     expect(await measureMs(resuming)).toBe(5000)
     expect(await resuming).toMatchObject({ handlersDue: 4 })
+
     await advanceTime(MINUTE_MS)
     await settled(anotherClient().resume({ timeLimitMs: 5000 }))
     expect(await settled(anotherClient().resume({ timeLimitMs: 0 }))).toMatchObject({ handlersDue: 4 })
+
     await advanceTime(MINUTE_MS)
     expect(shop.begun).toEqual(ids(4).map((id) => `${id} succeeded`))
   })
@@ -201,6 +218,7 @@ describe('resume()', () => {
 
   test('does not try an outcome again that its slow scan finds', async () => {
     const { anotherClient, shop, journal } = setUpShop()
+
     await settled(anotherClient(signedOut).charge(coffee, order))
     shop.work = fail
     const slow = interceptJournal(journal, ({ method }, run) =>
@@ -212,6 +230,7 @@ describe('resume()', () => {
 
   test("of one tenant does not count another's handler", async () => {
     const { shop, journal, fakeApi, leaveDue } = setUpShop()
+
     await leaveDue('order-1', { scope: 'a' })
     const credentials = ({ scope }: { scope: string }) => ({ scope, headers: {} })
     const { onSettled } = shop
@@ -240,11 +259,13 @@ describe('start()', () => {
   test('looks again when the page wakes up, and no more once it is stopped', async () => {
     const { billing, shop, leaveDue } = setUpShop()
     const stop = billing.start()
+
     await advanceTime(1000)
     await leaveDue('order-1')
     wakeClients()
     await advanceTime(0)
     expect(shop.begun).toHaveLength(1)
+
     stop()
     await leaveDue('order-2')
     wakeClients()
@@ -254,6 +275,7 @@ describe('start()', () => {
 
   test('begins no queued run once it is stopped', async () => {
     const { billing, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
+
     for (const id of ids(5)) await leaveDue(id)
     shop.work = () => sleep(1000)
     const stop = billing.start()
@@ -266,6 +288,7 @@ describe('start()', () => {
   test('keeps the backoff that another client has stored while the run was queued', async () => {
     const { billing, anotherClient, shop, leaveDue } = setUpShop({ client: { concurrency: 1 } })
     billing.start()
+
     await advanceTime(0)
     for (const id of ids(2)) await leaveDue(id)
     shop.work = ({ operationId }) => (operationId === 'order-0' ? sleep(500) : fail())
@@ -279,6 +302,7 @@ describe('start()', () => {
     const journal = memoryJournal()
     delete journal.listUnhandled
     const { billing, shop, leaveDue } = setUpShop({ journal })
+
     await leaveDue('order-1')
     const withListNewest: JournalStore = {
       ...journal,
@@ -286,6 +310,7 @@ describe('start()', () => {
     }
     expect(await listAlerts(journal, 0)).toEqual(['callback-due'])
     expect(await listAlerts(withListNewest, 0)).toEqual(['callback-due'])
+
     billing.start()
     await advanceTime(5 * MINUTE_MS)
     expect(shop.begun).toEqual(['order-1 succeeded'])
@@ -331,9 +356,11 @@ describe('one client at a time', () => {
   ])('so the success of %s is handled after the "no"', async (_, first, options, no) => {
     const { billing, anotherClient, shop } = setUpShop()
     shop.work = () => sleep(20_000)
+
     await settled((no === 'canceled' ? anotherClient(signedOut) : billing).charge(first, order))
     if (no === 'canceled') await settled(billing.cancel(orderRef))
     expect(await measureMs(anotherClient().charge(coffee, { ...order, ...options }))).toBe(0)
+
     await advanceTime(MINUTE_MS)
     expect(shop.handled).toEqual([`order-1 ${no}`, 'order-1 succeeded'])
     expect(shop.mostRunning).toBe(1)
@@ -342,6 +369,7 @@ describe('one client at a time', () => {
   test('and no "no" after a success that was handled while the lease was being stored', async () => {
     const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = fail
+
     await settled(billing.charge(declined, order))
     shop.work = () => {}
     // The next revision is stored between this client's read and its write, and is not dropped by the other client.
@@ -359,6 +387,7 @@ describe('one client at a time', () => {
   ])('and a lease is taken over %s', async (_, isGone, atMs) => {
     const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = hang
+
     await settled(billing.charge(coffee, { ...order, background: true }))
     await advanceTime(0)
     await settled(billing.close({ withinMs: 0 }))
@@ -377,6 +406,7 @@ describe('one client at a time', () => {
     const { anotherClient, shop, fakeApi } = setUpShop({ client: { dialect: { ...standard(), takesByName: true } } })
     fakeApi.faults.add(delay(1000, { times: 1 }))
     const first = anotherClient().charge(declined, order)
+
     await advanceTime(100)
     await settled(anotherClient().charge(coffee, order))
     await settled(first)
@@ -387,6 +417,7 @@ describe('one client at a time', () => {
   test('and a run that outlasts its lease leaves the lease of the next one', async () => {
     const { billing, anotherClient, shop, journal } = setUpShop()
     shop.work = () => (shop.begun.length === 1 ? sleep(1000).then(fail) : hang())
+
     await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
     // To this client, the first one seems to be gone.
     void anotherClient({ journal: { ...journal, isGone: () => Promise.resolve(true) } }).resume()
@@ -412,6 +443,7 @@ describe('one client at a time', () => {
       if (method === 'replace') vi.setSystemTime(Date.now() + 2 * MINUTE_MS)
       return result
     })
+
     await settled(anotherClient({ journal: frozen }).charge(coffee, order))
     expect(shop.begun).toEqual([])
   })
@@ -424,6 +456,7 @@ describe('one client at a time', () => {
     shop.work = work
     const next = anotherClient()
     next.start()
+
     await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
     await settled(billing.close({ withinMs: 0 }))
     shop.work = () => {}
@@ -436,13 +469,16 @@ describe('one client at a time', () => {
 describe('close()', () => {
   test('awaits the running handlers, and starts no other', async () => {
     const { billing, anotherClient, shop, leaveDue } = setUpShop({ client: { concurrency: 2 } })
+
     for (const id of ids(5)) await leaveDue(id)
     shop.work = () => sleep(10_000)
     billing.start()
     await advanceTime(0)
     expect(await measureMs(billing.close())).toBe(10_000)
+
     await advanceTime(MINUTE_MS)
     expect(shop.begun).toHaveLength(2)
+
     await settled(anotherClient().resume())
     expect(shop.begun).toHaveLength(5)
   })
@@ -451,10 +487,12 @@ describe('close()', () => {
     const { anotherClient, shop, journal } = setUpShop({ fakeApi: { latencyMs: 1000 } })
     const billing = anotherClient({ journal: ms ? slowJournal(journal, ms) : journal })
     const charging = billing.charge(coffee, order)
+
     await advanceTime(ms ? 1120 : 500)
     await settled(billing.close())
     expect((await charging).status).toBe('succeeded')
     expect(shop.begun).toEqual([])
+
     await settled(anotherClient().resume())
     expect(shop.begun).toEqual(['order-1 succeeded'])
   })
@@ -463,8 +501,10 @@ describe('close()', () => {
     const { billing, shop } = setUpShop()
     shop.work = hang
     billing.start()
+
     await settled(billing.charge(coffee, order))
     expect(await measureMs(billing.close({ withinMs: 3000 }))).toBe(3000)
+
     await advanceTime(0)
     expect(vi.getTimerCount()).toBe(0)
     expect(shop.logged).not.toHaveBeenCalled()
@@ -485,13 +525,17 @@ describe('a handler that fails', () => {
     const { billing, anotherClient, shop, fakeApi } = setUpShop()
     shop.work = fail
     billing.start()
+
     const { key } = await settled(billing.charge(coffee, order))
     expect(shop.logged.mock.calls).toEqual([[expect.stringContaining(key), new Error('The database is away.')]])
+
     await advanceTime(10_000)
     expect(shop.begun.length).toBeGreaterThanOrEqual(3)
+
     await advanceTime(60 * MINUTE_MS)
     expect(shop.begun.length).toBeGreaterThan(12)
     expect(shop.begun.length).toBeLessThan(22)
+
     await settled(billing.close())
     shop.work = () => {}
     anotherClient().start()
@@ -504,12 +548,15 @@ describe('a handler that fails', () => {
     const { billing, shop, fakeApi } = setUpShop({ client: { concurrency: 2 } })
     shop.work = hang
     billing.start()
+
     for (const operationId of ids(6)) await settled(billing.recordUsage(usage, { operationId, background: true }))
     await advanceTime(1000)
     expect(fakeApi.ledger.effects).toHaveLength(6)
+
     shop.work = () => {}
     await advanceTime(58_000)
     expect(shop.begun).toHaveLength(2)
+
     await advanceTime(5000)
     expect(shop.handled).toHaveLength(6)
     expect(shop.logged).toHaveBeenCalledTimes(2)
@@ -518,6 +565,7 @@ describe('a handler that fails', () => {
   test('waits behind an outcome that was not tried yet', async () => {
     const { billing, anotherClient, shop } = setUpShop({ client: { concurrency: 1 } })
     shop.work = fail
+
     for (const operationId of ids(5, 'bad')) await settled(anotherClient().charge(coffee, { operationId }))
     shop.work = ({ kind }) => kind === 'charge' && hang()
     billing.start()
@@ -530,11 +578,14 @@ describe('a handler that fails', () => {
   test('raises callback-due after 30 minutes, until it succeeds', async () => {
     const { billing, shop, journal } = setUpShop()
     shop.work = fail
+
     await settled(billing.charge(coffee, order))
     await advanceTime(30 * MINUTE_MS - 1)
     expect(await listAlerts(journal)).toEqual([])
+
     await advanceTime(1)
     expect(await findAlerts(journal)).toMatchObject([{ reason: 'callback-due', detail: 'onSettled', ...order }])
+
     shop.work = () => {}
     await settled(billing.resume())
     expect(await listAlerts(journal)).toEqual([])
@@ -544,6 +595,7 @@ describe('a handler that fails', () => {
     const { billing, shop, journal, fakeApi } = setUpShop({ client: { operationIds: 'local' } })
     fakeApi.faults.add(status(400, { times: 2, body: { error: { code: 'bad_deploy' } } }))
     shop.work = ({ operationId }) => operationId === 'failing' && fail()
+
     for (const operationId of ['ignored', 'failing'])
       await settled(billing.recordUsage(usage, { operationId, background: true }))
     await advanceTime(30 * MINUTE_MS)
@@ -575,6 +627,7 @@ test.each([0, 5, 50])('a rejection that the caller got raises no alert if cleari
     return await run()
   })
   shop.work = () => sleep(2)
+
   await settled(anotherClient({ journal: racing }).charge(declined, order))
   await advanceTime(60 * MINUTE_MS)
   expect(await listAlerts(journal)).toEqual([])
@@ -588,9 +641,11 @@ test('a failure that evidence reports while the caller gets its 3-D Secure link 
     method === 'replace' && (updates += 1) === 2 ? sleep(100).then(run) : run(),
   )
   const charging = anotherClient({ journal: slow }).charge({ ...coffee, paymentMethod: 'pm_requires_action' }, order)
+
   await advanceTime(50)
   await settled(recordEvidence(anotherClient(), orderRef, { source: 'look-up', found: 'not-applied' }))
   expect((await settled(charging)).status).toBe('accepted')
+
   await advanceTime(MINUTE_MS)
   expect(await listAlerts(journal)).toEqual(['rejected'])
 })
@@ -598,6 +653,7 @@ test('a failure that evidence reports while the caller gets its 3-D Secure link 
 test.each(['start', 'resume'] as const)('tenants.%s() visits scopes that have only due handlers', async (method) => {
   const { shop, journal, fakeApi, leaveDue } = setUpShop()
   const scopes = ids(20, 'org')
+
   for (const scope of scopes) await leaveDue('order-1', { scope })
   await leaveDue('order-2', { baseUrl: 'https://other.test/' })
   const { onSettled } = shop
@@ -608,6 +664,7 @@ test.each(['start', 'resume'] as const)('tenants.%s() visits scopes that have on
   await advanceTime(10_000)
   expect(new Set(shop.calls.map(([, { scope }]) => scope))).toEqual(new Set(scopes))
   expect(shop.handled).toHaveLength(method === 'start' ? 20 : 19)
+
   await settled(tenants.close())
   await advanceTime(0)
   expect(vi.getTimerCount()).toBe(0)

@@ -87,6 +87,7 @@ test.each(['SQLite', 'PostgreSQL'])('two concurrent resume() calls bill each ten
       : postgresJournal({ pool, schema: 'resume' })
   const { tenants, fakeApi, options } = setUp(open())
   const otherJournal = open()
+
   await leaveUsage({ journal: otherJournal }, ['a', 'b', 'c'], 2)
   await Promise.all([tenants.resume(), createTenants({ ...options, journal: otherJournal }).resume()])
   await otherJournal.close()
@@ -97,6 +98,7 @@ test.each(['SQLite', 'PostgreSQL'])('two concurrent resume() calls bill each ten
 test('delivers what another process commits with enqueueIn, and nothing that it rolls back', async () => {
   const { tenants: worker, fakeApi } = setUp(postgresJournal({ pool, schema: 'outbox', pollMs: 20 }))
   const { tenants: web } = setUp(postgresJournal({ pool, schema: 'outbox' }))
+
   await worker.resume()
   worker.start()
   await sleep(200)
@@ -115,6 +117,7 @@ test(
   { tags: 'full' },
   async () => {
     const { fakeApi, options } = setUp(postgresJournal({ pool, schema: 'started', pollMs: 100 }))
+
     await options.journal.countOpen()
     const clients = Array.from({ length: 500 }, (_, number) =>
       createBillingClient({ ...options, scope: `org_${number}` }),
@@ -125,8 +128,10 @@ test(
     await sleep(500)
     await leaveUsage({ journal: options.journal }, ['org_7', 'not_started'])
     await expect.poll(() => listBilled(fakeApi), WAIT).toEqual(['org_7'])
+
     await Promise.all(clients.map((billing) => billing.close()))
     expect(queries.length).toBeLessThan(30 + (performance.now() - beganAtMs) / 100)
+
     await sleep(200)
     queries = []
     await sleep(300)

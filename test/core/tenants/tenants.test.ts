@@ -107,11 +107,13 @@ describe("a tenant's client", () => {
 describe('start()', () => {
   test('delivers scopes that this process has never used, but no other endpoint', async () => {
     const { tenants, fakeApi, leave, events } = setUp()
+
     await leave(listScopes(30))
     await leave(['elsewhere'], 2, { baseUrl: 'https://elsewhere.test' })
     tenants.start()
     await advanceTime(1000)
     expect(listBilled(fakeApi)).toEqual(listScopes(30).toSorted())
+
     await leave(['late'])
     await advanceTime(120_000)
     expect(listBilled(fakeApi)).toContain('late')
@@ -144,12 +146,14 @@ describe('start()', () => {
     const { tenants, fakeApi, leave, events } = setUp({
       credentials: (request) => getCredentials(isMixedUp ? { ...request, scope: 'b' } : request),
     })
+
     await leave(['a', 'b'])
     tenants.start()
     await advanceTime(60_000)
     expect(fakeApi.ledger.requests).toHaveLength(1)
     expect(listBilled(fakeApi)).toEqual(['b'])
     expect(events).toContainEqual(expect.objectContaining({ type: 'held', reason: 'other-login', scope: 'a' }))
+
     isMixedUp = false
     await advanceTime(31_000)
     expect(listBilled(fakeApi)).toEqual(['a', 'b'])
@@ -157,6 +161,7 @@ describe('start()', () => {
 
   test('stops when every start() was stopped, and can start again', async () => {
     const { tenants, fakeApi, leave } = setUp({ concurrency: 1 }, { latencyMs: 1000 })
+
     await leave(['a'], 20)
     const [stopFirst, stopSecond] = [tenants.start(), tenants.start()]
     stopFirst()
@@ -165,6 +170,7 @@ describe('start()', () => {
     stopSecond()
     await advanceTime(120_000)
     expect(fakeApi.ledger.effects).toHaveLength(3)
+
     tenants.start()
     await advanceTime(30_000)
     expect(fakeApi.ledger.effects).toHaveLength(20)
@@ -176,11 +182,13 @@ describe('start()', () => {
       isDown ? Promise.reject(createJournalError()) : run(),
     )
     const { tenants, fakeApi, leave, events } = setUp({ journal })
+
     await leave(['a'])
     isDown = true
     tenants.start()
     await advanceTime(1000)
     expect(events).toMatchObject([{ type: 'storage-fault', scope: undefined }])
+
     isDown = false
     await advanceTime(30_000)
     expect(listBilled(fakeApi)).toEqual(['a'])
@@ -207,6 +215,7 @@ describe('start()', () => {
       return await run()
     })
     const { tenants, fakeApi, leave } = setUp({ journal })
+
     await leave(listScopes(40))
     isSlow = true
     tenants.start()
@@ -228,9 +237,11 @@ describe('start()', () => {
         )
       },
     })
+
     const { key, status: before } = await settled(tenants.client('a').charge(coffee, job))
     await settled(tenants.client('b').charge(coffee, job))
     expect(before).toBe('accepted')
+
     tenants.start()
     await advanceTime(1000)
     expect(asked).toEqual(['Bearer a', 'Bearer b'])
@@ -240,11 +251,13 @@ describe('start()', () => {
   test('reports unknown kinds as one total, and delivers them once any scope has used the definition', async () => {
     const { tenants, fakeApi, options, events } = setUp()
     const other = createTenants({ ...options, credentials: () => Promise.reject(new Error('No key.')) })
+
     for (const scope of ['a', 'b']) await settled(other.client(scope).write(note, usage(scope), job))
     const totals = (): unknown[] => events.flatMap((event) => (event.type === 'left-alone' ? [event.count] : []))
     tenants.start()
     await advanceTime(120_000)
     expect(totals()).toEqual([1, 2])
+
     await settled(tenants.client('c').write(note, usage('c'), job))
     await advanceTime(61_000)
     expect(listBilled(fakeApi)).toEqual(['a', 'b', 'c'])
@@ -264,6 +277,7 @@ describe('start()', () => {
       stop()
       return calls
     }
+
     expect([await countIdleCalls(['a']), await countIdleCalls(listScopes(200))]).toEqual([10, 10])
   })
 })
@@ -306,6 +320,7 @@ describe('resume()', () => {
     const { tenants, fakeApi, leave } = setUp({
       credentials: (request) => getCredentials(request.scope === 'c' ? { ...request, scope: 'a' } : request),
     })
+
     await leave(['a', 'b', 'c'], 2)
     await leave(['d'], 1, { baseUrl: 'https://elsewhere.test' })
     let progress: ResumeProgress | undefined
@@ -330,15 +345,18 @@ describe('resume()', () => {
 test('close() waits for requests in flight, and then no scope sends', async () => {
   const { tenants, fakeApi, leave } = setUp({}, { latencyMs: 1000 })
   tenants.start()
+
   const { key } = await settled(tenants.client('a').recordUsage(usage('a'), { ...job, background: true }))
   await advanceTime(100)
   await settled(tenants.close())
   expect(await tenants.client('a').find({ key })).toMatchObject({ status: 'succeeded' })
+
   const closed = { name: 'ClientClosedError' }
   for (const scope of ['a', 'new'])
     await expect(tenants.client(scope).charge(coffee, job)).rejects.toMatchObject(closed)
   await expect(tenants.resume()).rejects.toMatchObject(closed)
   expect(() => tenants.start()).toThrow(expect.objectContaining(closed))
+
   await leave(['b'])
   await advanceTime(60_000)
   expect(fakeApi.ledger.requests).toHaveLength(1)

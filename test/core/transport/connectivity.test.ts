@@ -51,6 +51,7 @@ describe.each(['global', 'option'] as const)('with the %s fetch', (via) => {
   test('start() delivers when the network returns without an online event', async () => {
     const { billing, network, ledger } = setUpOffline(via)
     network.state = 'down'
+
     await settled(billing.charge(coffee, { ...order, deadlineMs: 1000 }))
     billing.start()
     await advanceTime(60_000)

@@ -140,11 +140,13 @@ describe('in virtual time', () => {
       keyHeader,
       headers: {},
     }
+
     expect(await settled(send(context, { request, freshHeaders: {} }))).toEqual({
       kind: 'lost',
       why: 'timeout',
       isUnsent: true,
     })
+
     await advanceTime(1000)
     expect(left).toEqual([false])
   })
@@ -168,7 +170,9 @@ describe('in virtual time', () => {
         },
       },
     })
+
     expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
+
     const [request] = fakeApi.ledger.requests
     expect(handed[0]).toEqual(['https://billing.test/v1/charges', 'POST', request?.body])
     expect(handed[1]).toEqual(handed[0])
@@ -179,6 +183,7 @@ describe('in virtual time', () => {
     const spy = vi.fn(fakeApi.fetch)
     const dialect = standard({ paths: { charge: 'v1/größe' }, headers: { 'API-Version': '1' } })
     const { billing } = setUp({ client: { fetch: spy, dialect, retry: { maxAttempts: 1 } } })
+
     const { key } = await settled(billing.charge(coffee, order))
     const [url, init] = spy.mock.calls[0] ?? []
     expect(url).toBe('https://billing.test/v1/gr%C3%B6%C3%9Fe')
@@ -202,6 +207,7 @@ describe('in virtual time', () => {
       const sdk = journaledFetch({ api, scope: 'shop', credentials: {}, journal: memoryJournal(), fetch: spy })
       const body = JSON.stringify({ idempotency_key: key, payment_id: 'p_1' })
       const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body }
+
       expect((await settled(sdk.fetch('https://square.test/v2/refunds', init))).status).toBe(200)
       expect(spy.mock.calls.map(([, sent]) => sent?.body)).toEqual([body])
       expect(await listAllEntries(sdk.billing)).toMatchObject([{ state: 'succeeded' }])
@@ -219,6 +225,7 @@ describe('in virtual time', () => {
     onTestFinished(() => void vi.unstubAllGlobals())
     const spy = vi.fn(createFakeApi().fetch)
     const { billing } = setUp({ client: { fetch: spy, credentials: { cookie: 'session=1' } } })
+
     await settled(billing.charge(coffee, order))
     expect(spy.mock.calls[0]?.[1]?.headers).toMatchObject({ cookie: 'session=1' })
   })
@@ -238,12 +245,16 @@ describe('over real sockets', () => {
       client: { baseUrl: server.url, fetch: (input, init) => fetch(input, init), retry: { baseDelayMs: 5 } },
     })
     const metadata = { text: 'größer 💶 ' + 'x'.repeat(100_000) }
+
     expect(await billing.charge({ ...coffee, metadata }, order)).toMatchObject({ status: 'succeeded', attempts: 3 })
+
     const { requests } = fakeApi.ledger
     expect(requests).toHaveLength(3)
     expectIdenticalRequests(fakeApi)
+
     const digests = requests.map((request) => createHash('sha256').update(request.body).digest('hex'))
     expect(new Set(digests).size).toBe(1)
+
     const lengths = requests.map((request) => Number(request.headers['content-length']))
     expect(lengths).toEqual(requests.map((request) => Buffer.byteLength(request.body)))
     expect(lengths[0]).toBeGreaterThan(100_000)

@@ -32,6 +32,7 @@ test.runIf(process.platform === 'linux').for([
   mkdirSync(prefix, { recursive: true })
   writeFileSync(config, CONFIG)
   const packages = [`${binary}@${node}`, `undici@${undici}`]
+
   await run('npm', ['install', '--prefix', prefix, '--no-save', '--ignore-scripts', '--no-audit', ...packages])
   const files = ['transport', 'exchange'].map((file) => `test/core/transport/${file}.test.ts`)
   const args = ['node_modules/vitest/vitest.mjs', 'run', '--config', config, '--maxWorkers=1', ...files]

@@ -21,6 +21,7 @@ for (const [name, whenDown] of [
     async () => {
       const fakeApi = createFakeApi()
       const server = await startServer(fakeApi)
+
       try {
         expect(await runIn(name, PROGRAM, server.url)).toMatchObject({ status: 'succeeded' })
       } finally {

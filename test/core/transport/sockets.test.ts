@@ -37,6 +37,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     'sends consecutive operations over connections that the server ends (%s)',
     async (connections) => {
       await using world = await over(fetchOfUser, [], { connections })
+
       for (let number = 1; number <= 20; number += 1) {
         const outcome = await world.billing.charge(coffee, { operationId: `order-${number}` })
         expect(outcome.status).toBe('succeeded')
@@ -54,11 +55,13 @@ describe.each<[string, typeof fetch | undefined, object]>([
     ['closed before it was looked at', loseRequest({ attempt: 1 })],
   ])('treats a connection that is %s as a lost response, and charges once', async (_what, fault) => {
     await using world = await over(fetchOfUser, [fault])
+
     for (const operationId of ['order-1', 'order-2']) {
       const outcome = await world.billing.charge(coffee, { operationId })
       expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
     }
     expect(world.fakeApi.ledger.effects).toHaveLength(2)
+
     const views = await listAllEntries(world.billing)
     expect(views.map((view) => view.attempts[0])).toMatchObject([
       { result: 'unclear', why: 'network' },
@@ -74,11 +77,13 @@ describe.each<[string, typeof fetch | undefined, object]>([
     ['in the middle of a chunked body', cutBody({ attempt: 1, framing: 'chunked', keepBytes: 12 })],
   ])('does not treat a response cut %s as a success', async (_what, fault) => {
     await using world = await over(fetchOfUser, [fault])
+
     expect(await world.billing.charge(coffee, order)).toMatchObject({
       status: 'succeeded',
       attempts: 2,
       markedReplay: true,
     })
+
     const [view] = await listAllEntries(world.billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear' })
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -100,6 +105,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
       response.write('{"id":"a"}', () => response.socket?.destroy())
     })
     server.on('connection', (socket) => sockets.add(socket))
+
     await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
     const { port } = server.address() as AddressInfo
     const { billing } = setUp({
@@ -107,6 +113,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     })
     expect(await billing.charge(coffee, order)).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 2 })
     expect(requests).toBe(2)
+
     for (const socket of sockets) socket.destroy()
     await new Promise((resolve) => server.close(resolve))
   })
@@ -119,9 +126,11 @@ describe.each<[string, typeof fetch | undefined, object]>([
     // Long enough for the second attempt on a busy machine.
     await using world = await over(fetchOfUser, [fault], {}, { attemptTimeoutMs: 1000 })
     const began = performance.now()
+
     expect(await world.billing.charge(coffee, order)).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(performance.now() - began).toBeGreaterThanOrEqual(995)
     expect(performance.now() - began).toBeLessThan(10_000)
+
     const [view] = await listAllEntries(world.billing)
     expect(view?.attempts[0]).toMatchObject({ result: 'unclear', why: 'timeout' })
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
@@ -132,6 +141,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
     const fakeApi = createFakeApi()
     const first = await startServer(fakeApi)
     const { port, url } = first
+
     await first.close()
     const { billing } = setUp({
       client: { baseUrl: url, fetch: fetchOfUser, retry: { maxAttempts: 2, baseDelayMs: 1 } },
@@ -141,6 +151,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
       attempts: 2,
       hint: expect.stringMatching(/ECONNREFUSED.*baseUrl/),
     })
+
     await using _again = await startServer(fakeApi, { port })
     expect(await billing.resume()).toMatchObject({ total: 1, succeeded: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(1)

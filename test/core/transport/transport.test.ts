@@ -136,7 +136,9 @@ describe.each<[string, () => typeof fetch | undefined]>([
     await using server = await startServer(fakeApi)
     const { billing } = setUp({ client: { baseUrl: server.url, fetch: way } })
     const customer = 'größer 💶'
+
     expect(await billing.charge({ ...coffee, customer }, order)).toMatchObject({ status: 'succeeded' })
+
     const [request] = fakeApi.ledger.requests
     expect(JSON.parse(request?.body ?? '')).toMatchObject({ customer })
     expect(request?.headers['content-length']).toBe(String(Buffer.byteLength(request?.body ?? '')))
@@ -176,6 +178,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
     test('drops the stale attempt after a short sleep, and sends a new one', async () => {
       const { billing, heard } = await connecting()
       sleepOnce(600_000)
+
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred' })
       expect(heard).toHaveLength(0)
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded', attempts: 2 })
@@ -199,6 +202,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
           ended.push(once(stream, 'close').then(() => bodies.push(`${body.length} of ${length}, ${stream.aborted}`)))
         })
         server.listen(0)
+
         await once(server, 'listening')
         // On Node 24.11, importing undici 8 replaces Node's own Agent with a wrapper that allows only HTTP/1.1.
         const { constructor } = ownDispatcher()
@@ -209,6 +213,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
         const { billing } = setUp({ client: { baseUrl, fetch: way } })
         sleepOnce(25 * 3_600_000)
         expect(await billing.consumeCredits({ amount: 4 }, order)).toMatchObject({ reason: 'window-over' })
+
         await Promise.all(ended)
         for (const body of bodies) expect(body).toMatch(/^0 of \d+, true$/)
         server.close()
@@ -232,7 +237,9 @@ describe.each<[string, () => typeof fetch | undefined]>([
         server.close()
         request.resume().on('end', () => request.socket.destroy())
       })
+
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
+
       const next = { operationId: 'order-2' }
       expect(await billing.charge(coffee, next)).toMatchObject({ status: 'unknown', delivery: 'continues' })
       // The server is now down, which says nothing about the first attempt.
@@ -257,6 +264,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
         }),
       },
     })
+
     expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred', reason: 'unauthorized' })
     expect(await billing.charge(coffee, order)).toMatchObject({ status: 'succeeded' })
     expect(heard.map(({ cookie }) => cookie)).toEqual(['session=1', 'session=1'])
@@ -273,6 +281,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
       fetch: way,
     })
     const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/v1/transfers/tr_1/reversals`
+
     const response = await sdkFetch(url, { method: 'POST', headers: { 'idempotency-key': 'reverse-1' }, body: '' })
     expect(await response.json()).toMatchObject({ error: { code: 'billonce-unknown' } })
     await expect(billing.cancel({ key: 'reverse-1' })).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
@@ -292,6 +301,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
     const { billing } = setUp({
       client: { baseUrl: `http://127.0.0.1:${port}`, fetch: way, retry: { maxAttempts: 1 } },
     })
+
     try {
       for (let number = 0; number < 4; number += 1) {
         const charged = billing.charge(coffee, { operationId: `order-${number}` })
@@ -314,6 +324,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
         else response.writeHead(429, { 'retry-after': '7' }).end()
       })
       const metadata = { text: 'x'.repeat(16_000_000) }
+
       const outcome = await billing.charge({ ...coffee, metadata }, order)
       expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited' })
       expect(await billing.charge(coffee, { operationId: 'order-2' })).toMatchObject({
@@ -413,6 +424,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
 
     test('to a look-up', async () => {
       const accepted = RECEIPT.replace('{', '{"status":"processing",')
+
       const { server } = await serve((request, response) => {
         if (request.method === 'GET') endless(false)(request, response)
         else response.setHeader('content-type', 'application/json').end(accepted)
@@ -427,6 +439,7 @@ describe.each<[string, () => typeof fetch | undefined]>([
 
   test('close() drops an unanswered request at its time limit, and the next start retries it', async () => {
     const { billing, server } = await serve(() => {})
+
     const [socket] = await Promise.all([
       once(server, 'request').then(([request]) => (request as IncomingMessage).socket),
       // The waiting caller gets a result too.
@@ -444,6 +457,7 @@ test.each<[string, (watched: typeof fetch) => typeof fetch | undefined]>([
 ])('passes a string body to a custom fetch: %s', async (_name, prepare) => {
   const bodies: unknown[] = []
   const own = fetch
+
   const { billing } = await serve(
     receipt,
     prepare((input, init) => {
@@ -461,6 +475,7 @@ test('passes a string body to a global fetch that was replaced before billonce l
   )
   vi.stubGlobal('fetch', mock)
   vi.resetModules()
+
   const fresh = await import('billonce')
   const journal = fresh.memoryJournal()
   const billing = fresh.createBillingClient({ baseUrl: 'https://billing.test', scope: 'a', credentials: {}, journal })
@@ -475,6 +490,7 @@ test('passes a string body to a wrapper that has the name and the length of fetc
     return Promise.resolve(new Response(RECEIPT, { headers: { 'content-type': 'application/json' } }))
   })
   vi.resetModules()
+
   const fresh = await import('billonce')
   const billing = fresh.createBillingClient({
     baseUrl: 'https://billing.test',
@@ -525,6 +541,7 @@ test.runIf(knowsProxies)('uses a proxy from environment variables', { tags: 'ful
   const flags = ['--conditions=billonce-source', '--no-warnings', '--input-type=module', '--eval', program]
   const HTTP_PROXY = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
   const env = { ...process.env, NODE_USE_ENV_PROXY: '1', HTTP_PROXY, NO_PROXY: '', no_proxy: '' }
+
   await promisify(execFile)(process.execPath, flags, { cwd: repositoryRoot, env })
   expect([...tunnels, ...heard.map(({ host }) => host)]).toEqual([expect.stringContaining('billing.invalid')])
 })
@@ -554,6 +571,7 @@ test('charges once if an undici dispatcher sends each request twice', async () =
     own.dispatch(request, handler)
     return own.dispatch(request, deaf)
   })
+
   for (const operationId of ['order-1', 'order-2'])
     expect(await billing.charge(coffee, { operationId })).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(2)
@@ -578,7 +596,9 @@ test('does not send a request that timed out before its connection opened', asyn
       return true
     })
   })
+
   expect(await billing.charge(coffee, order)).toMatchObject({ status: 'deferred', reason: 'not-sent' })
+
   await connected
   expect(heard).toHaveLength(0)
 })
@@ -638,11 +658,13 @@ describe('undiciFetch without a web stream', () => {
       fetch: undiciFetch(),
     })
     const init = { method: 'POST', headers: { 'idempotency-key': 'order-1' }, body: 'amount=450' }
+
     expect(await (await sdkFetch(`${baseUrl}/v1/charges`, init)).text()).toBe(RECEIPT)
   })
 
   test('still gives a Response to a wrapper', async () => {
     const responses: Response[] = []
+
     const { billing } = await serve(receipt, async (...args) => {
       const response = await undiciFetch()(...args)
       responses.push(response.clone())
@@ -667,6 +689,7 @@ test('a cloned request has the whole body in both copies, and counts as sent onl
     return Promise.resolve(new Response('internal/deps/undici'))
   })
   vi.resetModules()
+
   const { fetchWithLazyBody } = await import('../../../src/core/transport/lazy-body.ts')
   const leave = vi.fn()
   await fetchWithLazyBody('Node.js/24', 'https://billing.test', { method: 'POST', body: 'größer 💶' }, leave)

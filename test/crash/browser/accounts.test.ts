@@ -207,6 +207,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
         await released
         return answersFor === undefined ? undefined : Response.json({ account: answersFor })
       })
+
       const [one, two] = [await newTab(), await newTab()]
       await one.begin(async (page) => {
         const { createBillingClient } = await page.billonce()
@@ -225,6 +226,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
         return { status: paid.status, ...('reason' in paid ? { reason: paid.reason } : {}) }
       })
       await expect.poll(() => tokensAsked, { timeout: 20_000 }).toBe(1)
+
       await two.run(signIn, 'bob')
       release()
       expect(await one.end()).toEqual(outcome)
@@ -271,10 +273,12 @@ describe.each(enginesOfRun)('%s', (engine) => {
         await billing.close()
         return { status: paid.status, ...('reason' in paid ? { reason: paid.reason } : {}) }
       }
+
       // The browser may have sent the request twice, so a 403 does not prove that nothing was charged.
       expect(await tab.run(payByCookie)).toEqual({ status: 'unknown', reason: 'unauthorized' })
       expect(seen).toEqual(['ana with bob'])
       expect(await tab.run(payByCookie)).toEqual({ status: 'unknown', reason: 'other-login' })
+
       account = 'ana'
       expect(await tab.run(payByCookie)).toEqual({ status: 'succeeded' })
       expect(seen).toEqual(['ana with bob', 'ana with ana'])

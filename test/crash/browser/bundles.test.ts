@@ -97,6 +97,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const { browser, fakeApi } = await openApplication(engine)
     await using _closing = browser
     const type = bundler === 'webpack' ? 'text/javascript' : 'module'
+
     const paid = await browser.run(payInPageAndWorker, { path: `/built/${bundler}/browser/app.js`, type })
     expect(paid).toMatchObject({
       inPage: { status: 'succeeded', source: 'receiver', durable: true },
@@ -117,6 +118,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('does not charge again in the page after server-side rendering has charged', async () => {
     const { browser, fakeApi } = await openApplication(engine)
     await using _closing = browser
+
     const program = spawn(
       process.execPath,
       [(await samples.build('esbuild', 'node')).main, 'pay', browser.origin, 'order-1'],
@@ -130,9 +132,11 @@ describe.each(enginesOfRun)('%s', (engine) => {
     program.stdout.setEncoding('utf8').on('data', (part: string) => (text += part))
     await once(program, 'close')
     expect(JSON.parse(text)).toMatchObject({ status: 'succeeded', source: 'receiver', durable: true })
+
     const paid = await browser.run(payInPageAndWorker, { path: '/built/esbuild/browser/app.js', type: 'module' })
     expect(paid.inPage).toMatchObject({ status: 'succeeded', source: 'receiver' })
     expect(fakeApi.ledger.effects.filter(({ key }) => key === paid.inPage.key)).toHaveLength(1)
+
     const charges = fakeApi.ledger.requests.filter(({ key }) => key === paid.inPage.key)
     expect(charges).toHaveLength(2)
     expect(charges[1]?.body).toBe(charges[0]?.body)

@@ -71,12 +71,16 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('charges once when two tabs pay with a new card after a decline', async () => {
     await using browser = await openAtShop(engine)
     const order = await newOrder()
+
     await browser.run(openTab, order)
     await expectMessages(browser, UNPAID)
+
     await browser.run(pressPay, 1)
     await expectMessages(browser, DECLINED)
+
     await browser.run(openTab, order)
     await expectMessages(browser, DECLINED, DECLINED)
+
     await browser.run(pressPay, 0)
     await expectMessages(browser, PAID, PAID)
     expect(shop.fakeStripe.summarize(order).charges).toHaveLength(1)
@@ -85,12 +89,15 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('shows the order as paid after the browser was killed mid-charge', async () => {
     await using browser = await openAtShop(engine)
     const order = await newOrder()
+
     await browser.run(openTab, order)
     await expectMessages(browser, UNPAID)
+
     await browser.run(pressPay, 0)
     await expect
       .poll(() => shop.fakeStripe.summarize(order).requests, { timeout: 30_000, interval: 10 })
       .toBeGreaterThan(0)
+
     await browser.relaunch()
     await browser.run(openTab, order)
     await expectMessages(browser, PAID)

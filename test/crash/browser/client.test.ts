@@ -102,6 +102,7 @@ describe.each(engines)('%s', (engine) => {
     await using browser = await openRealBrowser(engine)
     const fakeApi = createFakeApi()
     browser.handle('/v1/', (request) => fakeApi.fetch(request))
+
     const first = await browser.run(charge, 'order-1')
     await browser.run(async () => {
       for (const { name } of await indexedDB.databases()) {
@@ -130,6 +131,7 @@ describe.each(engines)('%s', (engine) => {
       if (count === 3) return new Response('{"id":"ch_', { headers: { 'content-type': 'application/json' } })
       return reply
     })
+
     const outcome = await browser.run(charge, 'order-1')
     expect(outcome.status).toBe('succeeded')
     // Chromium and Firefox resend a request by themselves when a keep-alive connection is reset. The client cannot see

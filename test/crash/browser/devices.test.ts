@@ -84,8 +84,10 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const tab = await openTab(browser)
+
     await tab.begin(charge, { operationId: 'order-1' })
     await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+
     await tab.reload()
     expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({
       status: 'succeeded',
@@ -99,8 +101,10 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
     const tab = await openTab(browser)
+
     await tab.begin(charge, { operationId: 'order-1' })
     await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+
     await tab.reload()
     expect(await tab.run(start)).toEqual(['succeeded'])
     expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', source: 'journal' })
@@ -113,10 +117,12 @@ describe.each(enginesOfRun)('%s', (engine) => {
     async (withLocks) => {
       const { browser, fakeApi } = await openShop(engine, { faults: [delay(1500, { attempt: 1 })] })
       await using _closing = browser
+
       const [one, two] = [await openTab(browser), await openTab(browser)]
       const order = { operationId: 'order-1', withLocks }
       await one.begin(charge, order)
       await expect.poll(() => fakeApi.ledger.requests.length, { timeout: 20_000 }).toBe(1)
+
       const told = await two.run(charge, order)
       const first = await one.end<Awaited<ReturnType<typeof charge>>>()
       expect(first).toMatchObject({ status: 'succeeded', source: 'receiver', attempts: 1 })
@@ -128,13 +134,16 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('a waiting tab takes over when the sending tab is closed mid-charge', async () => {
     const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
+
     const [one, two] = [await openTab(browser), await openTab(browser)]
     await one.begin(charge, { operationId: 'order-1' })
     await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+
     await two.begin(charge, { operationId: 'order-1' })
     // The second tab sends nothing while the first one is open.
     await new Promise((resolve) => setTimeout(resolve, 1000))
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     await one.close()
     expect(await two.end()).toMatchObject({ status: 'succeeded', source: 'receiver', attempts: 2 })
     expectOneEffect(fakeApi, 2)
@@ -143,9 +152,11 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('without Web Locks, a waiting tab gets unknown when the sending tab is closed', { tags: 'full' }, async () => {
     const { browser, fakeApi } = await openShop(engine, { faults: [stall({ attempt: 1 })] })
     await using _closing = browser
+
     const [one, two] = [await openTab(browser), await openTab(browser)]
     await one.begin(charge, { operationId: 'order-1', withLocks: false })
     await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+
     await two.begin(charge, { operationId: 'order-1', withLocks: false, deadlineMs: 3000 })
     await one.close()
     // The lease outlasts this call. test/core/delivery tests its expiry in virtual time.
@@ -156,6 +167,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test("a second device gets the first device's receipt for the same order", { tags: 'full' }, async () => {
     const { browser: phone, fakeApi } = await openShop(engine)
     await using _phone = phone
+
     const first = await phone.run(charge, { operationId: 'order-1' })
     const { browser: laptop } = await openShop(engine, fakeApi)
     await using _laptop = laptop
@@ -176,7 +188,9 @@ describe.each(enginesOfRun)('%s', (engine) => {
       await fakeApi.fetch(request)
       await phone.kill()
     })
+
     await expect(phone.run(charge, { operationId: 'order-1' })).rejects.toThrow(BrowserGoneError)
+
     const { browser: laptop } = await openShop(engine, fakeApi)
     await using _laptop = laptop
     expect(await laptop.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', attempts: 1 })
@@ -190,6 +204,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await using _phone = phone
     const { browser: laptop } = await openShop(engine, fakeApi)
     await using _laptop = laptop
+
     const [one, two] = await Promise.all([
       phone.run(charge, { operationId: 'order-1' }),
       laptop.run(charge, { operationId: 'order-1' }),

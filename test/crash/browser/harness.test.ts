@@ -58,6 +58,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await using browser = await openRealBrowser(engine)
     browser.handle('/v1/', async (request) => Response.json({ got: await request.json() }, { status: 402 }))
     browser.handle('/v1/reset', (_, exchange) => exchange.reset())
+
     const reply = await browser.run(
       async (_, body) => {
         const response = await fetch('/v1/charges', { method: 'POST', body: JSON.stringify(body) })
@@ -66,6 +67,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       { amount: 1250 },
     )
     expect(reply).toEqual({ status: 402, body: { got: { amount: 1250 } } })
+
     const failed = await browser.run(async () => {
       try {
         await fetch('/v1/reset', { method: 'POST' })
@@ -108,10 +110,12 @@ test('removes the browser profile when the test process is killed', async () => 
     ],
     { stdio: ['ignore', 'pipe', 'inherit'] },
   )
+
   const profile = String((await once(owner.stdout, 'data'))[0]).trim()
   await expect
     .poll(() => existsSync(`${profile}/Local State`) || existsSync(`${profile}/Default`), { timeout: 20_000 })
     .toBe(true)
+
   owner.kill('SIGKILL')
   await expect.poll(() => existsSync(profile), { timeout: 20_000 }).toBe(false)
 })

@@ -146,13 +146,16 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('a page enters the back/forward cache and resumes delivery when restored', { tags: 'full' }, async () => {
     const { browser, fakeApi } = await server(engine)
     await using _ = browser
+
     expect(await browser.run(open, 'order-1')).toBe('succeeded')
+
     await browser.run(signOut)
     await browser.run(record, { operationId: 'trip-1', bytes: 1 })
     // Background delivery found no credentials, and would check again in 30 s.
     await expect.poll(() => browser.run(reasonOf, 'trip-1'), eventually).toBe('no-credentials')
     // An idle client must hold no lock, because Firefox does not cache a page that holds one.
     await expect.poll(() => browser.run(locksOf), eventually).toBe(0)
+
     // Sign in only once the page is restored. An earlier attempt would take the lock and keep Firefox from caching the
     // page.
     await browser.run(signInWhenShown)
@@ -176,11 +179,14 @@ describe.each(enginesOfRun)('%s', (engine) => {
         }
         return reply
       })
+
       await browser.run(open, null)
       await browser.run(begin, 'order-1')
       await expect.poll(() => fakeApi.ledger.effects.length, eventually).toBe(1)
+
       await browser.run(leaveFor, browser.pageAt(browser.otherOrigin))
       expect(await browser.run(() => location.hostname)).toBe('localhost')
+
       await browser.run(leaveFor, way === 'by history.back()' ? 'back' : browser.pageAt(browser.origin))
       const outcome = await browser.run(outcomeOf, 'order-1')
       expect(outcome.status).toBe('succeeded')
@@ -205,6 +211,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
         awaited.set(metadata.note.length > 1000 ? 'large' : 'small', isAwaited)
         return isAwaited ? await fakeApi.fetch(request) : undefined
       })
+
       for (const [size, bytes] of [
         ['large', 40_000],
         ['small', 10],
@@ -225,10 +232,12 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const { browser, fakeApi } = await server(engine)
     await using _ = browser
     browser.handle('/beacon', () => undefined)
+
     await browser.run(() => {
       void fetch('/beacon', { method: 'POST', body: 'x'.repeat(60_000), keepalive: true }).catch(() => {})
     })
     await expect.poll(() => browser.requests.length, eventually).toBe(1)
+
     await browser.run(open, null)
     const outcome = await browser.run(async () => {
       const params = { meter: 'km', quantity: 3, metadata: { note: 'x'.repeat(20_000) } }
@@ -246,6 +255,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       await sleep(4000)
       return await fakeApi.fetch(request)
     })
+
     expect(await browser.run(chargeInHiddenFrame)).toEqual({
       hidden: 'succeeded',
       other: { total: 1, succeeded: 0, waiting: 1 },

@@ -30,12 +30,14 @@ describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
     await using browser = await openRealBrowser(engine, [], address)
     const fakeApi = createFakeApi({ faults: [delay(1000, { attempt: 1 })] })
     browser.handle('/v1/', (request) => fakeApi.fetch(request))
+
     expect(
       await browser.run(() => ({
         isSecureContext,
         has: ['locks' in navigator, 'randomUUID' in crypto, 'subtle' in crypto],
       })),
     ).toEqual({ isSecureContext: false, has: [false, false, false] })
+
     const [one, two] = [await openTab(browser), await openTab(browser)]
     await one.begin(charge, { operationId: 'order-1' })
     await two.begin(charge, { operationId: 'order-1' })
@@ -54,11 +56,14 @@ describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
     const fakeApi = createFakeApi({ faults: [stall({ attempt: 1 })] })
     browser.handle('/v1/', (request) => fakeApi.fetch(request))
     void browser.run(charge, { operationId: 'order-1' }).catch(() => {})
+
     await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+
     await browser.relaunch()
     // Without Web Locks, the new page cannot detect that the old one is gone, so it must wait for the lease to expire.
     expect(await browser.run(charge, { operationId: 'order-1', deadlineMs: 2000 })).toMatchObject({ status: 'unknown' })
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     await browser.run(() => {
       const real = Date.now
       Date.now = () => real() + 180_000

@@ -39,6 +39,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       await using server = await startServer(fakeApi, { cors })
       return await browser.run(probe, server.url)
     }
+
     expect(await asked(true)).toMatchObject({
       ok: true,
       crossOrigin: true,
@@ -79,9 +80,11 @@ describe.each(enginesOfRun)('%s', (engine) => {
         server.close()
       }
     }
+
     // This server requires authentication for preflights, which never carry credentials.
     const none = await asked((request, response) => response.writeHead(request.method === 'OPTIONS' ? 401 : 404).end())
     expect(none).toMatchObject({ ok: false, originAllowed: 'yes', advice: [expect.stringContaining('OPTIONS')] })
+
     const elsewhere = await asked((_, response) => response.writeHead(308, { location: '/elsewhere' }).end())
     expect(elsewhere).toMatchObject({ ok: false, reachable: true, advice: [expect.stringContaining('redirect')] })
   })
@@ -90,6 +93,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await using browser = await openRealBrowser(engine)
     const fakeApi = createFakeApi()
     await using server = await startServer(fakeApi, { cors: { allowHeaders: ['content-type', 'authorization'] } })
+
     const outcome = await browser.run(chargeOnce, server.url)
     expect(outcome.status).toBe('unknown')
     expect(outcome.hint).toContain('idempotency-key')

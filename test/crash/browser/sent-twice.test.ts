@@ -63,6 +63,7 @@ test.each(engines)('reports unknown when %s silently resends a charge and gets a
     await billing.close()
     return { first: first.status, canceled, last: second.status === 'succeeded' ? second.status : third.status }
   }
+
   expect(await browser.run(pay, url)).toEqual({
     first: 'unknown',
     canceled: 'ERR_NOT_CANCELABLE',

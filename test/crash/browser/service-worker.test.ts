@@ -108,6 +108,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('the service worker delivers queued usage when the page asks', { tags: 'full' }, async () => {
     const { browser, fakeApi } = await openShop(engine)
     await using _ = browser
+
     expect(await browser.run(recordOffline, 'trip-1')).toEqual({ status: 'queued', hasActive: true })
     expect(fakeApi.ledger.requests).toHaveLength(0)
     expect(await browser.run(askWorker)).toBe(true)
@@ -138,9 +139,11 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('sends each entry once when page and service worker resume together', async () => {
     const { browser, fakeApi } = await openShop(engine)
     await using _ = browser
+
     for (let trip = 1; trip <= 10; trip += 1) await browser.run(recordOffline, `trip-${trip}`)
     expect(await browser.run(resumeWithWorker)).toEqual({ succeeded: 10, failed: 0, waiting: 0 })
     expect(fakeApi.ledger.effects).toHaveLength(10)
+
     const { requests } = fakeApi.ledger
     // The lease is taken in the same write that starts the attempt, so each entry has one sender.
     expect(requests).toHaveLength(10)
@@ -194,6 +197,7 @@ describe('Background Sync', () => {
     async (dispatch) => {
       const { browser, fakeApi } = await openShop('chromium')
       await using _ = browser
+
       await browser.run(recordOffline, 'trip-1')
       using tools = await connectDevTools(browser.profile)
       const { targetId } = await tools.attach(browser.origin)
@@ -206,6 +210,7 @@ describe('Background Sync', () => {
           .flatMap(({ registrations }) => registrations as { registrationId: string }[])
           .map(({ registrationId }) => registrationId)
       await expect.poll(() => registrationIds().length, settledUsage).toBeGreaterThan(0)
+
       await tools.send('Target.closeTarget', { targetId })
       const fire = (tag: string): Promise<unknown> =>
         tools.send(

@@ -120,14 +120,17 @@ describe('chromium with a storage quota', () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
     const fakeApi = withReceiver(browser)
+
     await limitTo(LIMIT_BYTES)
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded' })
+
     await browser.run(fill)
     expect(await browser.run(charge, { operationId: 'order-2' })).toEqual(refused('full'))
     expect(await browser.run(charge, { operationId: 'order-2' })).toEqual(refused('full'))
     // Stored entries can still be read.
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ source: 'journal' })
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     await limitTo(undefined)
     expect(await browser.run(charge, { operationId: 'order-2' })).toMatchObject({ status: 'succeeded', attempts: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(2)
@@ -137,9 +140,11 @@ describe('chromium with a storage quota', () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
     const fakeApi = withReceiver(browser)
+
     await limitTo(1)
     expect(await browser.run(charge, { operationId: 'order-1' })).toEqual(refused('full'))
     expect(fakeApi.ledger.requests).toHaveLength(0)
+
     await limitTo(undefined)
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -161,14 +166,17 @@ describe('chromium with a storage quota', () => {
         await released
         return reply
       })
+
       await limitTo(LIMIT_BYTES)
       const tab = await openTab(browser)
       await tab.begin(charge, { operationId: 'order-1' })
       await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
+
       await browser.run(fill)
       release()
       const told = await tab.end()
       expect(told).toMatchObject({ status: 'succeeded', source: 'receiver', faults: ['record: full'] })
+
       await limitTo(undefined)
       expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded', attempts: 2 })
       expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -180,6 +188,7 @@ describe('chromium with a storage quota', () => {
     await using limited = await openLimited()
     const { browser, evict } = limited
     const fakeApi = withReceiver(browser)
+
     const first = await browser.run(charge, { operationId: 'order-1' })
     await evict()
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({
@@ -256,10 +265,12 @@ describe.each(enginesOfRun)('%s', (engine) => {
         return reply
       })
       const tab = await openTab(browser)
+
       await tab.begin(charge, { operationId: 'order-1' })
       await expect.poll(() => fakeApi.ledger.effects.length, { timeout: 20_000 }).toBe(1)
       // This would hang if the journal did not close its connection on `versionchange`.
       expect(await browser.run(clear)).toBe('cleared')
+
       release()
       expect(await tab.end()).toMatchObject({ status: 'succeeded', source: 'receiver', faults: ['read: damaged'] })
       expect(await tab.run(charge, { operationId: 'order-1' })).toMatchObject({
@@ -278,6 +289,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       await using browser = await openRealBrowser(engine)
       const fakeApi = withReceiver(browser)
       const holder = await openTab(browser)
+
       await holder.run(async () => {
         const opening = indexedDB.open('billonce:journal', 1)
         await new Promise((resolve) => {
@@ -293,6 +305,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       expect(await browser.run(charge, { operationId: 'order-1', openTimeoutMs: 500 })).toEqual(refused('timeout'))
       expect(performance.now() - beganAtMs).toBeLessThan(10_000)
       expect(fakeApi.ledger.requests).toHaveLength(0)
+
       await holder.close()
       expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({
         status: 'succeeded',
@@ -305,9 +318,11 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('charges once in a private window, even after its data is discarded', { tags: 'full' }, async () => {
     await using browser = await openPrivate(engine)
     const fakeApi = withReceiver(browser)
+
     const first = await browser.run(charge, { operationId: 'order-1' })
     expect(first).toMatchObject({ status: 'succeeded', source: 'receiver' })
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ source: 'journal' })
+
     await browser.relaunch()
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({
       status: 'succeeded',
@@ -331,6 +346,7 @@ describe.each(enginesOfRun.filter((engine) => engine !== 'webkit'))('%s with sit
         JSON.stringify({ profile: { default_content_setting_values: { cookies: 2 } } }),
       )
     }
+
     await browser.launch()
     const fakeApi = withReceiver(browser)
     expect(await browser.run(charge, { operationId: 'order-1' })).toEqual(refused('unavailable'))

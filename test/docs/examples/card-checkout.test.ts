@@ -59,10 +59,12 @@ describe.runIf(hasChromium)('one charge and one parcel', () => {
 
     test('the customer is declined, confirms another card at the bank, and closes the tab', { tags }, async () => {
       const { page, readOffice } = await setUp('/card')
+
       await pay(page, 'is declined')
       await page.waitForSelector('output.declined')
       await goToBank(page)
       expect(await readOffice()).toEqual({ charges: 0, parcels: 0 })
+
       await confirm(page, isLost)
       await page.close()
       await expect.poll(readOffice, { timeout }).toEqual({ charges: 1, parcels: 1 })
@@ -71,11 +73,13 @@ describe.runIf(hasChromium)('one charge and one parcel', () => {
 
   test('the customer goes back from the hosted page, clicks again, pays and returns', { tags: 'full' }, async () => {
     const { page, readOffice } = await setUp('/')
+
     await goToHostedPage(page)
     await page.goBack()
     await goToHostedPage(page)
     await confirm(page, true)
     expect(await readOffice()).toEqual({ charges: 1, parcels: 0 })
+
     await page.getByRole('link', { name: 'Return to the shop' }).click()
     await waitForMessage(page, '€48.00 has been paid')
     await expect.poll(readOffice).toEqual({ charges: 1, parcels: 1 })

@@ -35,10 +35,13 @@ describe.runIf(hasChromium)('the checkout page', { tags: 'long' }, () => {
     { name: 'phone-dark', viewport: { width: 360, height: 640 }, colorScheme: 'dark' },
   ] as const)('$name: has no overflow and no accessibility violation', async ({ name, ...options }) => {
     const page = await visit(options)
+
     await expectAccessible(page, `${name}-ready`)
+
     await pay(page, 'A card that is declined')
     await waitForMessage(page, "didn't go through")
     await expectAccessible(page, `${name}-declined`)
+
     await pay(page, 'A card that needs 3-D Secure')
     // The link must be visible without scrolling, even on a phone.
     await page.getByRole('link', { name: 'Continue to your bank' }).waitFor()
@@ -48,6 +51,7 @@ describe.runIf(hasChromium)('the checkout page', { tags: 'long' }, () => {
         .evaluate((link) => link.getBoundingClientRect().bottom),
     ).toBeLessThanOrEqual(options.viewport.height)
     await expectAccessible(page, `${name}-asked`)
+
     await pay(page, 'A good card')
     await waitForMessage(page, 'has been paid')
     await expect.poll(() => page.locator('.tiles').textContent()).toContain('1')
@@ -57,14 +61,17 @@ describe.runIf(hasChromium)('the checkout page', { tags: 'long' }, () => {
   test('works with the keyboard alone, and never loses focus', async () => {
     const page = await visit()
     const focused = (): Promise<string> => page.evaluate(() => document.activeElement?.textContent ?? '')
+
     await page.getByRole('radio', { name: 'A good card' }).focus()
     await page.keyboard.press('ArrowDown')
     await page.keyboard.press('ArrowDown')
     await page.keyboard.press('Tab')
     expect(await focused()).toBe('Pay $48.00')
+
     await page.keyboard.press('Enter')
     await waitForMessage(page, 'One more step')
     expect(await focused()).toBe('Continue to your bank')
+
     await page.keyboard.press('Enter')
     await page.getByRole('link', { name: 'Yes, it is me' }).press('Enter')
     await waitForMessage(page, 'has been paid')

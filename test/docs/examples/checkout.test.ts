@@ -33,12 +33,15 @@ describe.runIf(hasChromium)('an order is charged once', () => {
   ])('%s, and no webhook comes', { tags: 'long' }, async (fault, row) => {
     const page = await visit()
     shop.fakeStripe.webhooks = 0
+
     await page.getByLabel(fault).click()
     await expect.poll(() => shop.fakeStripe.armed.size).toBe(1)
+
     await pay(page, 'A good card')
     await waitForMessage(page, PAID)
     expect(shop.fakeStripe.armed.size).toBe(0)
     expect(summarizeOrder(page).charges).toEqual([PRICE])
+
     await page.getByRole('listitem').filter({ hasText: row }).first().waitFor()
     await page.reload()
     await waitForMessage(page, PAID)
@@ -48,6 +51,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     const page = await visit()
     shop.fakeStripe.armed.add('lose-create')
     const sent = page.waitForRequest('**/billing/charges')
+
     await pay(page, 'A good card')
     await waitForMessage(page, 'has been paid')
     await expect
@@ -61,6 +65,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
         'Stripe → backend 200 OK ',
         'Backend → page 200 OK ',
       ])
+
     const [pageKey, lostKey, retryKey, confirmKey] = await page
       .locator('.timeline code')
       .evaluateAll((keys) => keys.map((key) => key.getAttribute('title')))
@@ -71,6 +76,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
 
   test('when two tabs press Pay on the hosted Checkout page', { tags: 'full' }, async () => {
     const page = await visit()
+
     const other = await page.context().newPage()
     await other.goto(page.url())
     await Promise.all([page, other].map(openHostedPage))
@@ -83,6 +89,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
 
   test('when a card payment succeeds while hosted Checkout is open in another tab', { tags: 'long' }, async () => {
     const page = await visit()
+
     const other = await page.context().newPage()
     await other.goto(page.url())
     await openHostedPage(other)
@@ -105,6 +112,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
 
   test('when 3-D Secure fails and then succeeds', { tags: 'full' }, async () => {
     const page = await visit()
+
     await pay(page, 'A card that needs 3-D Secure')
     await page.getByRole('link', { name: 'Continue to your bank' }).click()
     await page.getByRole('link', { name: 'No' }).click()
@@ -118,12 +126,15 @@ describe.runIf(hasChromium)('an order is charged once', () => {
 
   test('when another card is used while 3-D Secure is pending', { tags: 'long' }, async () => {
     const page = await visit()
+
     await pay(page, 'A card that needs 3-D Secure')
     await waitForMessage(page, 'One more step')
     const actions = page.locator('#checkout').locator('a, button')
     expect(await actions.allTextContents()).toEqual(['Continue to your bank'])
+
     await page.getByRole('radio', { name: 'A good card' }).check()
     expect(await actions.allTextContents()).toEqual(['Pay $48.00'])
+
     await pay(page, 'A good card')
     await waitForMessage(page, PAID)
     expect(summarizeOrder(page)).toMatchObject({
@@ -135,6 +146,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
   test('when Pay is double-clicked in two tabs at once', { tags: 'full' }, async () => {
     const page = await visit()
     shop.fakeStripe.webhooks = 3
+
     const other = await page.context().newPage()
     await other.goto(page.url())
     await waitForMessage(other, "This order hasn't been paid yet.")
@@ -146,8 +158,10 @@ describe.runIf(hasChromium)('an order is charged once', () => {
 
   test('when the tab is closed mid-charge, and the next visit shows it as paid', async () => {
     const page = await visit()
+
     await pay(page, 'A good card')
     await expect.poll(() => summarizeOrder(page).requests).toBeGreaterThan(0)
+
     const [url, context] = [page.url(), page.context()]
     await page.close()
     const next = await context.newPage()

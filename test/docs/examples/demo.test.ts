@@ -107,6 +107,7 @@ test(
       [],
       `if (process.env.PROGRAM === 'billonce') process.env.PROGRAM = process.env.TASK ? 'automatic key' : 'random key'`,
     )
+
     expect(code).toBe(1)
     expect(stdout).toMatch(/^ {2}two devices +✗ twice +✓ once +✗ twice$/m)
     expect(stdout).toMatch(/^ {2}killed, charged late, no rerun( +✗ not shipped){3}$/m)
@@ -146,6 +147,7 @@ test('exits with 1 and shows the output of a program that fails', { ...SLOW, tag
     ['--json'],
     `if (process.env.PROGRAM === 'fixed key') { console.error('no such luck'); process.exit(3) }`,
   )
+
   expect(code).toBe(1)
   expect(stdout).toBe('')
   expect(stderr).toContain('no such luck')

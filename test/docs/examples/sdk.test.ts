@@ -54,6 +54,7 @@ test.for<Case>([
     const keys = new Set(requests.map((request) => request.key))
     return { says, requests: requests.length, keys: keys.size, charges: charges.length }
   }
+
   const [theirs, ours] = await Promise.all([play(official), play(imitated)])
   expect(ours).toStrictEqual(theirs)
 })
@@ -69,6 +70,7 @@ test.for([undefined, 'order-991'])(
       key === undefined ? {} : { idempotencyKey: key },
     )
     const ours = await createSession(server.url, 'price_pen', key)
+
     await server.close()
     const [theirParams, ourParams] = stripe.ledger.requests.map(({ body }) => [...new URLSearchParams(body)])
     expect(ourParams).toStrictEqual(theirParams)

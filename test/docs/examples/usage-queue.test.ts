@@ -59,6 +59,7 @@ test('usage-queue: killed before, in and after the report, and every count is bi
   let worker: ChildProcess | undefined
   let moment = 'taken'
   let reportsBeforeKill = 0
+
   const holder = await pool.connect()
   let lock: Promise<unknown> | undefined
   await using server = await startServer({

@@ -31,12 +31,15 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
 
   test('blocks a new page until an hour after it has expired', { tags: 'full' }, async () => {
     const { shop } = await abandon(cart, fake)
+
     await advanceTime(DAY_MS + 59 * MINUTE_MS)
     expect(await shop.checkout()).toEqual({ status: 'processing' })
+
     await advanceTime(MINUTE_MS)
     const url = await shop.open()
     await shop.deliver()
     expect(await shop.open()).toBe(url)
+
     shop.pay(await shop.open(otherCart))
     await shop.runCron()
     shop.expectPaidOnce(5000)
@@ -65,11 +68,13 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     { tags: 'full' },
     async (isPolled) => {
       let released = 0
+
       const { shop } = await abandon(cart, fake, { onExpired: () => released++, onFailed: () => released++ })
       await advanceTime(2 * DAY_MS)
       if (isPolled) await shop.find()
       await shop.open()
       expect(released).toBe(0)
+
       await advanceTime(DAY_MS)
       await shop.runCron()
       expect(released).toBe(1)
@@ -110,6 +115,7 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     ['raises paid-twice beside a second payment', true, ['paid-twice']],
   ])('that succeeds after all %s', async (_name, hasPaidAgain, reasons) => {
     const { shop, intentId } = await abandon(cart, fake)
+
     await advanceTime(2 * DAY_MS)
     const url = await shop.open()
     if (hasPaidAgain) shop.pay(url)
@@ -123,8 +129,10 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
 
 test.each(['payByCard', 'payBySavedCard'] as const)('%s pays the order after that hour', async (method) => {
   const { shop } = await abandon(PACK)
+
   await shop[method](VISA)
   expect(shop.paid).toEqual([])
+
   await advanceTime(HOUR_MS)
   await shop[method](VISA)
   await shop.runCron()

@@ -141,6 +141,7 @@ describe.each(CARTS_OF_RUN)('$buyer with $cart, in a rush', ({ customer, first, 
       shop.stripe.faults.add(stripeError(429, {}, { when: ({ method }) => method === 'GET' && ++reads === failing }))
       return await count(shop, () => changeCart(shop))
     }
+
     const [, requests] = await run(0)
     // The other requests create the new session, and expire the old one if its time is not up.
     for (let failing = 1; failing <= requests - (afterMs > DAY_MS ? 1 : 2); failing += 1) {
@@ -184,6 +185,7 @@ test.each([undefined, 'cus_1'])(
   { tags: 'full' },
   async (customer) => {
     const shop = setUp(customer)
+
     await shop.open()
     await passBusy(shop, 2 * DAY_MS)
     await shop.step(postToStripe(shop.stripe, 'payment_intents', 'amount=5000&currency=eur'))
@@ -199,6 +201,7 @@ test.each(['sk_test_1', 'sk_live_1'])(
   { tags: 'full' },
   async (secretKey) => {
     const shop = setUp(undefined)
+
     await passBusy(shop, 2 * DAY_MS)
     let failures = secretKey === 'sk_live_1' ? 3 : 1
     const fetch: typeof globalThis.fetch = async (input, init) => {
@@ -306,6 +309,7 @@ test('an abandoned sign-up', async () => {
 
 test("the webhooks of a guest's payment read no list", async () => {
   const shop = setUp(undefined)
+
   const url = await shop.open()
   await passBusy(shop, HOUR_MS)
   const from = shop.stripe.events.length
@@ -329,11 +333,14 @@ test('the webhooks of a declined card read no list after the session has complet
 test('the webhook of a dispute reads no list, even if the session does not name its payment', async () => {
   const disputed: string[] = []
   const shop = setUp(undefined, { expireDuringPayment: 'let-finish' })
+
   const url = await shop.open()
   shop.pay(url, THREE_D_SECURE)
   expect(await shop.cancel()).toBe('processing')
+
   shop.finish(url, 'succeeded')
   expect(await shop.find()).toBe('paid')
+
   shop.stripe.dispute(shop.paid[0]?.id ?? '')
   await shop.deliver(shop.stripe.events.slice(-1), shop.boot({ onReversed: (id) => void disputed.push(id) }))
   expect([disputed, countRequests(shop.shop, 'list-sessions')]).toEqual([[ID], 0])
@@ -365,6 +372,7 @@ describe('after a restore, the open session of an earlier customer is expired', 
     ["the first revision's key is forgotten", 2 * DAY_MS, 150],
   ])('if %s', async (_, waitMs, open) => {
     const shop = setUp('cus_1')
+
     const backup = await backUp(shop.journal)
     await shop.open({ stripe: TWO_PACKS })
     await advanceTime(waitMs)
@@ -379,6 +387,7 @@ describe('after a restore, the open session of an earlier customer is expired', 
 
 test('an order that is older than the journal reads all payments that the search still lacks', async () => {
   const shop = setUp(undefined)
+
   await shop.payByCard(VISA)
   await advanceTime(5000)
   shop.stripe.addTraffic({ paid: 450 })

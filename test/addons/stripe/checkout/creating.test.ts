@@ -83,6 +83,7 @@ test.each(['at once', 'later'])(
   async (when) => {
     const fault = savedFailure(500, { kind: 'create-session', times: 1, afterEffect: when === 'at once' })
     const shop = new HostedShop({ faults: [fault] })
+
     await shop.checkout()
     await advanceTime(2 * MINUTE_MS)
     const url = await shop.open()
@@ -92,6 +93,7 @@ test.each(['at once', 'later'])(
       expect(shop.stripe.ledger.sessions).toHaveLength(2)
     }
     expect(await shop.open({}, shop.boot())).toBe(url)
+
     shop.pay(url)
     await shop.runCron()
     await shop.deliver()
@@ -102,6 +104,7 @@ test.each(['at once', 'later'])(
 
 test('an order can still be paid after twelve Checkout Sessions expired in twelve days', async () => {
   const shop = new HostedShop()
+
   for (let day = 1; day <= 12; day += 1) {
     await shop.open()
     await advanceTime(DAY_MS + MINUTE_MS)

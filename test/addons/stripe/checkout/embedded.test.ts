@@ -25,6 +25,7 @@ describe.each([
     const shop = new HostedShop()
     const seen: unknown[] = [shop.shop.errors, shop.paid]
     shop.payments.subscribe((event) => seen.push(event))
+
     for (const ui_mode of ['hosted_page', stripe.ui_mode]) {
       await shop.open({ stripe: { ...stripe, ui_mode } })
       seen.push(await shop.step(shop.payments.find(ID)), await shop.journal.list({}, 100))
@@ -44,6 +45,7 @@ test('a card expires the embedded form', async () => {
 
 test('the answer is typed by the form', async () => {
   const shop = new HostedShop()
+
   const embedded = await shop.step(shop.payments.checkout('a', { stripe: { ...PACK, ui_mode: 'embedded_page' } }))
   const hosted = await shop.step(shop.payments.checkout('b', { stripe: PACK }))
   expectTypeOf(embedded).extract<{ status: 'requires-action' }>().toHaveProperty('clientSecret').toBeString()

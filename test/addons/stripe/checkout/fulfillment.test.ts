@@ -40,12 +40,14 @@ describe('without webhooks', () => {
       checkout: true,
       onPaid: (_id, payment) => void shop.paid.push(payment),
     })
+
     const answer = await shop.step(payments.checkout(ID, { stripe: PACK }))
     const headers = { 'content-type': 'application/json', 'idempotency-key': 'key-1' }
     const body = JSON.stringify({ operationId: ID, ...chairs, paymentMethod: shop.stripe.token(VISA) })
     const request = new Request('https://shop.example/billing/charges', { method: 'POST', headers, body })
     expect((await shop.step(payments.handle(request))).ok).toBe(false)
     expect(shop.pay(answer.status === 'requires-action' ? answer.url : '')).toBe('paid')
+
     await shop.step(payments.resume())
     shop.expectPaidOnce(5000)
   })
@@ -53,10 +55,13 @@ describe('without webhooks', () => {
 
 test("does not mark an order paid from the success URL's query string or a webhook payload alone", async () => {
   const shop = new HostedShop()
+
   expect(await shop.find()).toBeUndefined()
+
   const session = shop.stripe.session(await shop.open())
   const response = await shop.step(shop.shop.ask(`charges/${ID}?session_id=${session.id}&redirect_status=succeeded`))
   expect(await response.text()).not.toMatch(/succeeded|c\/pay/)
+
   const object = { ...session, status: 'complete', payment_status: 'paid' }
   const envelope = { id: 'evt_1', object: 'event', api_version: '', created: session.created, livemode: false } as const
   await shop.deliver([
@@ -70,6 +75,7 @@ test.each([
   ['a debit', DEBIT],
 ])('fulfills once if webhooks for %s arrive three times, in reverse, and onPaid fails once', async (_, card) => {
   const shop = new HostedShop()
+
   await shop.open({ stripe: { ...PACK, locale: 'de' } })
   const url = await shop.open()
   shop.pay(url, 'pm_card_chargeDeclined')
@@ -82,12 +88,14 @@ test.each([
   )
   await advanceTime(5 * MINUTE_MS)
   expect(new Set(await shop.deliver([...events, ...events]))).toEqual(new Set([200]))
+
   shop.expectPaidOnce(5000)
   expect(shop.shop.failed).toEqual([])
 })
 
 test('another process reruns onPaid after a crash during the callback', async () => {
   const shop = new HostedShop()
+
   shop.pay(await shop.open())
   const never = new Promise<never>(() => {})
   let isDead = false
@@ -105,6 +113,7 @@ test('another process reruns onPaid after a crash during the callback', async ()
   dying.find(ID).catch(() => {})
   await advanceTime(1000)
   expect(isDead).toBe(true)
+
   await shop.runCron()
   shop.expectPaidOnce(5000)
 })
@@ -132,15 +141,19 @@ describe.each(['requires_payment_method', 'canceled'] as const)(
       ] as const),
     )('runs onFailed once and allows a new session when the failure is detected by %s', async (_, isSeen, source) => {
       const shop = new HostedShop({ statusAfterAsyncFailure })
+
       const old = await shop.open()
       shop.pay(old, DEBIT)
       if (isSeen) expect(await shop.checkout()).toEqual({ status: 'processing' })
+
       await advanceTime(3 * DAY_MS)
       if (isSeen) expect([await shop.find(), shop.paid]).toEqual(['processing', []])
+
       shop.finish(old, 'failed')
       if (source === 'cron') await shop.runCron()
       if (source === 'webhooks') await shop.deliver()
       if (source !== 'checkout') expect(shop.shop.failed).toHaveLength(1)
+
       const url = await shop.open()
       await shop.deliver()
       shop.pay(url)
@@ -170,6 +183,7 @@ test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
 ])('an order with %s stays paid, also after prune', async (_, params, input, amount, currency) => {
   const shop = new HostedShop()
   shop.defaults = { stripe: { ...PACK, ...params }, customer: 'cus_1' }
+
   const url = await shop.open()
   shop.pay(url, VISA, input)
   const id = shop.stripe.sessionIntent(url)?.id ?? 'free'
@@ -178,9 +192,11 @@ test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
     expect(await shop.payByCard(VISA)).toBe('succeeded')
   }
   await expectPaid()
+
   await advanceTime(DAY_MS)
   await shop.step(prune(openAdminClient(shop.shop), { bodiesAfterMs: 0 }))
   await expectPaid()
+
   await shop.deliver()
   expect(shop.paid).toMatchObject([{ id, amount, currency }])
   expect([shop.stripe.ledger.sessions.length, shop.shop.errors]).toEqual([1, []])
@@ -195,6 +211,7 @@ test('returns other-payment instead of paid to a different customer', async () =
 test('still reports paid to a guest after Checkout creates a Customer for them', async () => {
   const shop = new HostedShop()
   shop.defaults = { stripe: { ...PACK, customer_creation: 'always' } }
+
   const url = await shop.open()
   shop.pay(url)
   const { customer } = shop.stripe.session(url)
@@ -206,10 +223,12 @@ test('still reports paid to a guest after Checkout creates a Customer for them',
 test('reports refunds and a dispute of a Checkout payment to onReversed', async () => {
   const reversals: [string, Reversal][] = []
   const shop = new HostedShop({}, { onReversed: (id, reversal) => void reversals.push([id, reversal]) })
+
   const url = await shop.open()
   shop.pay(url)
   const refund = async () => await shop.step(shop.boot().refund(ID, { id: 'return-1', amount: 500 }))
   expect([await refund(), await refund()]).toMatchObject([{ status: 'refunded' }, { status: 'refunded' }])
+
   const intent = shop.stripe.sessionIntent(url)?.id ?? ''
   shop.stripe.refund(intent, 700)
   shop.stripe.dispute(intent)

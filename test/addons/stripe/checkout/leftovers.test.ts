@@ -23,9 +23,12 @@ function setUp() {
 test('runs onFailed for an unanswered card before a session is handed out', async () => {
   const { shop, failures, resume } = setUp()
   shop.stripe.faults.add(loseRequest({ kind: 'confirm' }))
+
   expect(await shop.payByCard(VISA)).toBe('checking')
+
   shop.stripe.faults.clear()
   expect(await shop.checkout()).toEqual({ status: 'checking' })
+
   shop.pay(await shop.open(), THREE_D_SECURE)
   await resume()
   expect(failures).toEqual([[]])

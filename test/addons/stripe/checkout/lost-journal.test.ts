@@ -60,8 +60,10 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, customer)
       shop.pay(url, DEBIT)
+
       await lose(2 * DAY_MS)
       expect(await shop.checkout()).toEqual({ status: 'processing' })
+
       shop.finish(url, 'succeeded')
       await shop.runCron()
       shop.expectPaidOnce(5000)
@@ -77,6 +79,7 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
           const shop = new HostedShop()
           const { url, since, lose } = await openAndLose(shop, loss, customer)
           shop.pay(url, VISA, { promotionCode })
+
           await lose(source === 'checkout at once' ? 1000 : 2 * DAY_MS)
           if (source === 'webhooks') await shop.deliver()
           else if (source.startsWith('restore')) await shop.step(shop.payments.restore({ since }))
@@ -96,6 +99,7 @@ test.each(EXPIRE_SWITCHES)(
     const shop = new HostedShop(switches)
     const { url, lose } = await openAndLose(shop, 'lost', 'cus_1')
     shop.pay(url, THREE_D_SECURE)
+
     await lose(1000)
     await shop.checkout({ stripe: TWO_PACKS })
     shop.finish(url, 'succeeded')
@@ -120,9 +124,11 @@ describe.each(casesOfRun(LOSSES))('a Stripe account with many other sessions, jo
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, before)
       if (state === 'paid') shop.pay(url)
+
       await addTraffic(shop.stripe)
       await lose(waitMs)
       expect(await shop.checkout({ customer })).toMatchObject({ status })
+
       for (const other of shop.urls) shop.pay(other)
       await shop.find()
       shop.expectPaidOnce(5000)
@@ -133,6 +139,7 @@ describe.each(casesOfRun(LOSSES))('a Stripe account with many other sessions, jo
     const shop = new HostedShop()
     const { url, lose } = await openAndLose(shop, loss, undefined)
     shop.pay(url, VISA, { promotionCode: 'FREE' })
+
     await addTraffic(shop.stripe)
     await lose(1000)
     await postCharge(shop.shop, VISA)
@@ -188,10 +195,12 @@ describe("a duplicate Checkout Session with the order's metadata", () => {
     const { url, stray } = await openWithStray(shop, account)
     if (payments > 0) shop.pay(url)
     const { intent } = shop.stripe.paySession(stray)
+
     await deliverAll(shop)
     await deliverAll(shop)
     expect(shop.paid).toHaveLength(payments)
     expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining(intent?.id ?? '')])
+
     const { entries } = await shop.journal.list({}, 100)
     expect(entries.some(({ contradiction }) => contradiction)).toBe(true)
   })

@@ -60,9 +60,11 @@ describe.each<[string, Partial<CheckoutParams>]>([
     test('is created once after a lost response, and expires', { tags: 'full' }, async () => {
       const { shop, calls, versions } = setUp(params)
       shop.stripe.faults.add(loseResponse({ kind: 'create-session' }))
+
       await shop.checkout({}, versions[first])
       shop.stripe.faults.clear()
       expect(await shop.open({}, versions[second])).toBe(await shop.open({}, versions[first]))
+
       await advanceTime(25 * HOUR_MS)
       await shop.step(versions[first].resume())
       await shop.step(versions[second].resume())
@@ -74,6 +76,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
       ['failed', 'failed'],
     ] as const)('has a debit that has %s', { tags: 'full' }, async (result, call) => {
       const { shop, calls, versions } = setUp(params)
+
       const url = await shop.open({}, versions[first])
       shop.pay(url, DEBIT)
       await shop.step(versions[first].find(ID))
@@ -90,10 +93,13 @@ describe('after a create that Stripe has rejected', () => {
 
   test('the note of the release 0.4.0 leads to no placeholder payment', async () => {
     const { shop, calls, versions } = setUp({}, createWithPlaceholders)
+
     await shop.checkout({ stripe: ARCHIVED }, versions.previous)
     expect(JSON.stringify(await shop.journal.list({}, 10))).toContain('unusedKey')
+
     const url = await shop.open()
     expect(listIntents(shop.shop)).toEqual([])
+
     shop.pay(url)
     await shop.runCron()
     expect([calls, shop.shop.errors]).toEqual([['paid'], []])
@@ -103,6 +109,7 @@ describe('after a create that Stripe has rejected', () => {
     'its placeholder payment is left alone if the journal is %s',
     async (journal) => {
       const { shop, calls, versions } = setUp({}, createWithPlaceholders)
+
       await shop.checkout({ stripe: ARCHIVED }, versions.previous)
       await shop.checkout({ stripe: ARCHIVED }, versions.previous)
       const [placeholder = ''] = listIntents(shop.shop)
@@ -111,6 +118,7 @@ describe('after a create that Stripe has rejected', () => {
       if (journal === 'lost and rebuilt') await shop.step(shop.payments.restore({ since: 0 }))
       await shop.deliver()
       expect(await shop.payByCard(VISA)).toBe('succeeded')
+
       await shop.runCron()
       expect(shop.stripe.intent(placeholder)).toMatchObject({ amount: 1000, status: 'requires_payment_method' })
       expect([shop.stripe.ledger.charges.length, calls, shop.shop.errors]).toEqual([1, ['paid'], []])

@@ -74,11 +74,13 @@ describe.each(EXPIRE_SWITCHES.filter((one) => isFull || !one.linksIntentEarly))(
         async (result) => {
           const shop = new HostedShop(switches)
           shop.defaults = { stripe: PACK, customer }
+
           const old = await shop.open()
           shop.pay(old, isSlow ? VISA : THREE_D_SECURE, { isSlow })
           const canFinish = isSlow || !isCanceled
           const { status } = await shop.checkout({ stripe: TWO_PACKS })
           expect(status).toBe(canFinish ? 'processing' : 'requires-action')
+
           shop.finish(old, result)
           const isOldPaid = canFinish && result === 'succeeded'
           if (!isOldPaid) shop.pay(await shop.open({ stripe: TWO_PACKS }))
@@ -91,10 +93,12 @@ describe.each(EXPIRE_SWITCHES.filter((one) => isFull || !one.linksIntentEarly))(
 
     test("does not charge a saved card while a session's 3-D Secure challenge can still succeed", async () => {
       const shop = new HostedShop(switches)
+
       const url = await shop.open()
       shop.pay(url, THREE_D_SECURE)
       const { status } = await shop.payBySavedCard(VISA)
       expect(status === 'paid').toBe(isCanceled)
+
       shop.finish(url, 'succeeded')
       await shop.runCron()
       shop.expectPaidOnce(5000)
@@ -125,12 +129,15 @@ describe.each(EXPIRE_SWITCHES.filter((one) => isFull || !one.linksIntentEarly))(
 describe('card payments while a Checkout Session is open', () => {
   test('paying with a new or saved card expires the open session', async () => {
     const shop = new HostedShop()
+
     const first = await shop.open()
     expect(await shop.payByCard('pm_card_chargeDeclined')).toBe('generic_decline')
+
     const second = await shop.open()
     expect(await shop.payBySavedCard(VISA)).toMatchObject({ status: 'paid' })
     expect([shop.pay(first), shop.pay(second)]).toEqual(['closed', 'closed'])
     expect(await shop.checkout()).toMatchObject({ status: 'paid' })
+
     shop.expectPaidOnce(5000)
     expect(shop.paid[0]?.checkout).toBeUndefined()
   })
@@ -145,10 +152,13 @@ describe('card payments while a Checkout Session is open', () => {
 
   test('checkout() cancels a PaymentIntent that is waiting for 3-D Secure', async () => {
     const shop = new HostedShop()
+
     expect(await shop.payByCard(THREE_D_SECURE)).toBe('requires_action')
+
     const intent = lastIntent(shop.shop)
     const url = await shop.open()
     expect(shop.stripe.answerCheck(intent, 'yes').status).toBe('canceled')
+
     shop.pay(url)
     await shop.find()
     shop.expectPaidOnce(5000)

@@ -34,14 +34,18 @@ async function setUp() {
 
 test("billonce show prints a Checkout Session's stored and live state, but never its URL", async () => {
   const { shop, show, showLive } = await setUp()
+
   await shop.payments.checkout(ID, { stripe: { line_items: [{ price: 'price_pack', quantity: 1 }] } })
   const id = shop.stripe.ledger.sessions[0]?.id ?? ''
   expect(await show()).toContain(id)
   expect(await showLive()).toMatch(/Stripe says now: .*open/)
+
   const intent = shop.stripe.paySession(id, DEBIT).intent?.id ?? ''
   expect(await showLive()).toMatch(/Stripe says now: .*processing/)
+
   shop.stripe.settle(intent)
   expect(await showLive()).toMatch(/Stripe says now: it is paid.*onPaid has not finished/)
+
   await shop.payments.find(ID)
   expect(await show()).toMatch(new RegExp(`${intent}.*it is paid`))
 })

@@ -51,9 +51,11 @@ function openSaas(options?: StripeOptions) {
 
 test('a subscriber gets no page, and signs up again once her subscription has ended', async () => {
   const { shop, stripe, click, subscribe } = openSaas()
+
   const id = await subscribe()
   const subscription = { id, status: 'active', prices: ['price_pro'] }
   expect(await click({ stripe: TEAM })).toMatchObject({ orderId: 'plan:ada:1', status: 'subscribed', subscription })
+
   stripe.cancelSubscription(id)
   const returnUrl = (orderId: string): string => `https://saas.example/thanks?order=${orderId}`
   expect(await click({ returnUrl })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
@@ -95,10 +97,12 @@ test('reads the sessions and subscriptions of the connected account', async () =
 
 test.each(['the same order', 'a later order'])('an abandoned 3-D Secure stops blocking %s', async (which) => {
   const { stripe, click, open, checkout } = openSaas({ expireDuringPayment: 'let-finish' })
+
   stripe.paySession(await open(), THREE_D_SECURE)
   await advanceTime(DAY_MS + 59 * 60_000)
   if (which === 'a later order') await checkout('plan:ada:2')
   expect((await click()).status).toBe('processing')
+
   await advanceTime(60_000)
   stripe.paySession(await open())
   expect([(await click()).status, stripe.ledger.subscriptions.length]).toEqual(['subscribed', 1])
@@ -130,6 +134,7 @@ test('only the first subscription of a name has a trial, also after a lost journ
   const { stripe, subscribe, loseJournal } = openSaas()
   const params = { stripe: { ...PRO, subscription_data: { trial_period_days: 14, metadata: { user: 'ada' } } } }
   stripe.addSubscription({ customer: 'cus_1', price: 'price_pro', status: 'canceled' })
+
   stripe.cancelSubscription(await subscribe(params))
   loseJournal()
   await subscribe(params)
@@ -143,10 +148,13 @@ test('a first debit is processing, and after its failure subscription-unpaid unt
   const { shop, stripe, click, open } = openSaas()
   const url = await open()
   stripe.paySession(url, DEBIT)
+
   expect(await click()).toEqual({ orderId: 'plan:ada:1', status: 'processing' })
+
   stripe.settle(stripe.sessionIntent(url)?.id ?? '', 'failed')
   const subscription = stripe.ledger.subscriptions[0]?.id ?? ''
   expect(await click()).toEqual({ orderId: 'plan:ada:1', status: 'refused', code: 'subscription-unpaid', subscription })
+
   stripe.cancelSubscription(subscription)
   await open()
   expect([shop.failed, shop.told]).toEqual([['plan:ada:1: subscription-unpaid'], []])
@@ -167,6 +175,7 @@ describe('after nextOrderId and checkout', () => {
 
   test('expires a session that the journal does not know, of an order that it has closed', async () => {
     const { shop, stripe, open, checkout } = openSaas()
+
     await settled(shop.payments.cancel('plan:ada:1'))
     const { payments } = shop
     shop.payments = shop.newBackend({ journal: createJournal() })
@@ -226,12 +235,15 @@ test('recovers a lost sign-up, and runs its onPaid', async () => {
 
 test('finds the subscription of an earlier customer ID by its metadata', async () => {
   const { shop, stripe, click, subscribe } = openSaas()
+
   const id = await subscribe()
   await click()
   // The search is a minute late.
   expect([(await click({ customer: 'cus_2' })).status, shop.errors.length]).toEqual(['checking', 1])
+
   await advanceTime(DAY_MS)
   expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
+
   stripe.cancelSubscription(id)
   expect(await click({ customer: 'cus_2' })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
 })
@@ -248,6 +260,7 @@ test('a lost journal and another customer ID still give no second subscription',
 
 test('knows a subscription by its session if its metadata was removed', async () => {
   const { shop, stripe, open, subscribe } = openSaas()
+
   stripe.cancelSubscription(await subscribe())
   const withoutMetadata: typeof fetch = async (input, init) => {
     const response = await stripe.fetch(input, init)
@@ -306,15 +319,20 @@ describe('creates no session', () => {
 test('the customer reads what her click has done', async () => {
   const { shop, stripe, click, subscribe } = openSaas()
   const read = async (params?: Partial<SignUpParams>): Promise<string> => describeCheckout(await click(params)).message
+
   expect(await read({ stripe: item('price_typo') })).toMatch(/nothing was bought. Please contact us/)
+
   const id = await subscribe()
   expect(await read({ stripe: TEAM })).toMatch(/already have a subscription, so nothing new was bought.$/)
+
   stripe.renew(id, 'pm_card_chargeDeclined')
   expect(await read()).toMatch(/unpaid invoice/)
+
   const paid = await settled(
     shop.payments.checkout('plan:ada:1', { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
   )
   expect(describeCheckout(paid).message).toMatch(/nothing new was bought/)
+
   stripe.faults.add(loseRequest())
   expect(await read()).toMatch(/can't take payments just now. Please try again/)
   for (const describe of [describeAnswer, describeCheckout])
@@ -336,11 +354,13 @@ describe("nextOrderId with used: 'fulfilled'", () => {
 
   test('moves on only once onPaid has succeeded', async () => {
     const { shop, next, buy } = setUp()
+
     await buy()
     const working = shop.payments
     shop.payments = shop.newBackend({ onPaid: () => Promise.reject(new Error('The database is down.')) })
     await buy()
     expect(await next()).toBe('pack:ada:2')
+
     await advanceTime(DAY_MS)
     await settled(working.resume())
     expect([await next(), shop.told]).toEqual(['pack:ada:3', ['pack:ada:1', 'pack:ada:2']])
@@ -350,6 +370,7 @@ describe("nextOrderId with used: 'fulfilled'", () => {
     const { shop, next } = setUp()
     const close = (number: number): Promise<unknown> =>
       shop.payments.charge(`pack:ada:${number}`, { amount: 0, currency: 'eur', createdAt: new Date() })
+
     for (let number = 1; number <= 1000; number += 1) {
       await close(number)
       if (number <= 40) expect(await next()).toBe(`pack:ada:${number + 1}`)

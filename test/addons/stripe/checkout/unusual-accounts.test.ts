@@ -27,6 +27,7 @@ test('a session with a total of 0 can be replaced while it is open', async () =>
 test("creates a new session for a guest even if listing sessions exceeds the call's timeout", async () => {
   const shop = new HostedShop()
   shop.defaults = { stripe: PACK, createdAt: new Date() }
+
   await shop.open()
   await advanceTime(DAY_MS + HOUR_MS)
   await addTraffic(shop.stripe)
@@ -39,6 +40,7 @@ test("creates a new session for a guest even if listing sessions exceeds the cal
 
 test("does not page through all the account's sessions after a customer's session expires", async () => {
   const shop = new HostedShop()
+
   await shop.open()
   await advanceTime(DAY_MS + HOUR_MS)
   await addTraffic(shop.stripe)
@@ -61,6 +63,7 @@ test("expires the order's session when a duplicate session has a bank debit proc
 test('restore({ since }) reports a PaymentIntent with copied session metadata, and continues', async () => {
   const shop = new HostedShop()
   const since = new Date()
+
   const url = await shop.open()
   shop.pay(url)
   await shop.find()

@@ -15,8 +15,10 @@ test.each([
     await shop.journal.close()
     folder.remove()
   })
+
   await shop.payments.charge('order-991', { ...chairs, paymentMethod: 'pm_card_visa' })
   expect((await shop.journal.list({}, 10)).entries.length).toBeGreaterThan(1)
+
   const { stdout } = await billonce([...command, '-j', path])
   expect(jsonLines(stdout)).toEqual([expect.objectContaining({ kind: 'stripe-payment' })])
 })

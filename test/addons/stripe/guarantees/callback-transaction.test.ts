@@ -66,9 +66,11 @@ test.each(
 )('reruns an onPaid callback that executed %s and then threw', async (_, statements) => {
   const callback = createCallback(statements)
   const shop = open({ onPaid: async (_id, _payment, db) => await callback(db) })
+
   expect(await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })).toMatchObject({
     status: 'paid',
   })
+
   for (let round = 0; round < 2; round += 1) await shop.payments.resume()
   expect(await listSteps()).toEqual(['paid', 'shipped'])
   expect(shop.errors).toHaveLength(1)
@@ -78,6 +80,7 @@ test('reruns an onFailed callback that executed COMMIT and then threw', async ()
   const callback = createCallback(['COMMIT'])
   const shop = open({ onFailed: async (_id, _code, db) => await callback(db) })
   const paymentMethod = shop.stripe.saveCard('pm_sepaDebit_successDelayed_de', 'cus_1')
+
   await shop.payments.charge('order-1', { ...chairs, customer: 'cus_1', paymentMethod })
   shop.stripe.settle(String(shop.stripe.events[0]?.data.object['id']), 'failed')
   await shop.payments.find('order-1')
@@ -104,6 +107,7 @@ test('onPaid may undo a part of its work with a savepoint', async () => {
       await db?.query('ROLLBACK TO SAVEPOINT gift')
     },
   })
+
   await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })
   await shop.payments.resume()
   expect([await listSteps(), shop.errors]).toEqual([['paid'], []])
@@ -125,6 +129,7 @@ test.each([
       for (const statement of statements) await db?.query(statement)
     },
   })
+
   await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })
   await shop.payments.resume()
   expect([await listSteps(), shop.errors]).toEqual([['paid'], []])

@@ -121,6 +121,7 @@ describe('on PostgreSQL', () => {
         return await payments.cancel('another order')
       })
       const triggered = trigger()
+
       await vi.waitUntil(() => isRunning, { timeout: 30_000, interval: 10 })
       const [canceled] = await Promise.all([cancel(shop.payments), triggered])
       expect([canceled, results]).toEqual(['canceled', ['canceled']])

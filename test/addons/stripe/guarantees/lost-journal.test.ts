@@ -95,6 +95,7 @@ const LOSSES: Record<string, (shop: Shop, card: string) => Promise<JournalStore>
 describe.each(casesOfRun(Object.entries(LOSSES), 2))('after %s', (loss, lose) => {
   test.each([5000, 4500, 0])('a paid order is not paid again at a price of %i', async (amount) => {
     const shop = openOldShop()
+
     await lose(shop, VISA)
     setPrice(shop, amount)
     expect(await postCharge(shop, VISA)).toBe('succeeded')
@@ -197,6 +198,7 @@ test('a late webhook for a canceled PaymentIntent does not hide the payment of i
 test('does not charge an order again that was paid by its twelfth PaymentIntent', async () => {
   const shop = openOldShop()
   shop.orders.set(ID, { ...chairs, createdAt: new Date(), maxIntents: 20 })
+
   for (let amount = 5011; amount > 5000; amount -= 1) {
     setPrice(shop, amount)
     await postCharge(shop, DECLINED)
@@ -210,6 +212,7 @@ test('does not charge an order again that was paid by its twelfth PaymentIntent'
 
 test('resume() does not charge again when a restored backup shows a paid order as unfinished', async () => {
   const shop = openOldShop()
+
   await runDyingJob(shop, saveCard(shop, VISA), 'before create')
   const backup = await backUp(shop.journal)
   await advanceTime(2 * MINUTE_MS)
@@ -233,10 +236,12 @@ test.each(['the "big" one', 'C:\\orders\\7', 'this or that', "Ann's and Bob's"])
   async (id) => {
     const shop = openOldShop()
     shop.orders.set(id, chairs)
+
     await postCharge(shop, VISA, id)
     await advanceTime(3 * DAY_MS)
     deployOn(shop, memoryJournal())
     expect(await settled(shop.payments.find(id))).toMatchObject({ status: 'paid' })
+
     const searches = shop.stripe.ledger.requests.filter(({ kind }) => kind === 'search')
     expect(new Set(searches.map(({ sent }) => sent?.status))).toEqual(new Set([200]))
   },
@@ -257,11 +262,14 @@ test('runs onPaid once for an order paid twice, and reports the second payment t
   const shop = openOldShop()
   // Without `createdAt`, nothing shows that this old journal has lost the debit.
   shop.orders.set(ID, chairs)
+
   await LOSSES['a backup from before the order']?.(shop, DEBIT)
   expect(await postCharge(shop, VISA)).toBe('succeeded')
+
   const [debit = ''] = listIntents(shop)
   shop.stripe.settle(debit, 'succeeded')
   expect(await sendWebhook(shop, 'payment_intent.succeeded')).toBe(200)
+
   await settled(shop.payments.resume())
   expect(shop.stripe.ledger.charges).toHaveLength(2)
   expect([shop.told, shop.errors.map(String)]).toEqual([[ID], [expect.stringContaining(debit)]])
@@ -310,6 +318,7 @@ describe('a malformed search response from Stripe', () => {
 
 test('cancel() searches before it closes an order whose debit a backup has as processing', async () => {
   const shop = openOldShop()
+
   await postCharge(shop, DEBIT)
   const backup = await backUp(shop.journal)
   shop.stripe.settle(lastIntent(shop), 'failed')
@@ -318,6 +327,7 @@ test('cancel() searches before it closes an order whose debit a backup has as pr
   await advanceTime(3 * DAY_MS)
   const journal = deployOn(shop, await restore(backup))
   expect(await settled(shop.payments.cancel(ID))).toBe('paid')
+
   const entries = await journal.history({ scope: 'shop/test', kind: 'stripe-payment', operationId: ID })
   expect(entries.map(({ state }) => state)).not.toContain('canceled')
 })

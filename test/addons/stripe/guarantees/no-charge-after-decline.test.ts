@@ -39,7 +39,9 @@ describe.each([
     const shop = openCustomerShop()
     const card = saveCard(shop, VISA)
     shop.stripe.faults.add(fault)
+
     expect(await runJob(shop, card)).toEqual({ status: 'refused', code: 'not-possible' })
+
     shop.stripe.faults.clear()
     await runCron(shop)
     expect([shop.stripe.ledger.charges, shop.told, shop.failed]).toEqual([[], [], []])
@@ -52,6 +54,7 @@ describe.each([
     async (caller) => {
       const shop = openCustomerShop()
       const card = saveCard(shop, VISA)
+
       await runDyingJob(shop, card, 'before create')
       shop.stripe.faults.add(fault)
       const answer = caller === 'job' ? (await runJob(shop, card)).status : await postCharge(shop, VISA)
@@ -109,6 +112,7 @@ describe('while a charge of a saved card is in progress', () => {
     'does not report "declined" to the browser for %s while the saved card may still succeed',
     async (_, wasDeclined) => {
       const shop = openCustomerShop()
+
       if (wasDeclined) await postCharge(shop, DECLINED)
       const job = await startJob(shop)
       const answer = await postCharge(shop, DECLINED)

@@ -94,7 +94,9 @@ test.each([
   const shop = openCustomerShop()
   const token = shop.stripe.token(VISA)
   shop.stripe.faults.add(fault)
+
   expect(await send(shop, token)).toBe('checking')
+
   shop.stripe.faults.clear()
   await advanceTime(2 * MINUTE_MS)
   await settled(shop.payments.resume())
@@ -107,10 +109,12 @@ test("a page's resend cannot pay after onFailed has reported the debit that over
   const shop = openCustomerShop()
   const token = shop.stripe.token(VISA)
   shop.stripe.faults.add(loseRequest({ kind: 'confirm' }))
+
   await send(shop, token)
   shop.stripe.faults.clear()
   await postCharge(shop, DEBIT)
   expect(await send(shop, token)).toBe('processing')
+
   shop.stripe.settle(lastIntent(shop), 'failed')
   await settled(shop.payments.resume())
   await send(shop, token)

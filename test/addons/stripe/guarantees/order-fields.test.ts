@@ -90,7 +90,9 @@ describe('metadata', () => {
   ])('with %i metadata keys of the shop, adds %j to each PaymentIntent', async (keys, own) => {
     const shop = openShop()
     shop.orders.set(ID, createOrder(keys, 6000))
+
     expect(await postCharge(shop, DECLINED)).toBe('generic_decline')
+
     shop.orders.set(ID, createOrder(keys))
     expect(await runJob(shop, saveCard(shop, VISA))).toMatchObject({ status: 'paid' })
     expect(listIntents(shop).map((intent) => listOwnKeys(shop, intent))).toEqual([own, own])

@@ -36,12 +36,14 @@ describe.each([
 ])('%s', (_, card, state) => {
   test.each(['pay', 'status'])('expires an earlier session when the %s route learns of it', async (route) => {
     const shop = new HostedShop({ cancelsDebits: false })
+
     const url = await shop.open()
     shop.urls.clear()
     const intent = await createOldIntent(shop, card)
     shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
     expect(route === 'pay' ? await postCharge(shop.shop, VISA) : await getState(shop.shop)).toBe(state)
     expect(shop.pay(url)).toBe('closed')
+
     shop.stripe.settle(intent)
     await shop.runCron()
     shop.expectPaidOnce(5000)
@@ -49,6 +51,7 @@ describe.each([
 
   test('expires an earlier session soon after `expire` has failed', async () => {
     const shop = new HostedShop({ cancelsDebits: false })
+
     const url = await shop.open()
     shop.urls.clear()
     await advanceTime(10 * HOUR_MS)
@@ -73,6 +76,7 @@ describe.each([
   test.each(['checkout', 'cancel'])('is the answer of %s()', async (call) => {
     const shop = new HostedShop({ cancelsDebits: false })
     const intent = await createOldIntent(shop, card)
+
     const status =
       call === 'cancel'
         ? await shop.step(shop.payments.cancel(ID, { intent }))
@@ -119,8 +123,10 @@ test('reports a second payment if it is named only after the order was paid', as
 test('keeps a closed order closed after its running debit has failed', async () => {
   const shop = new HostedShop({ cancelsDebits: false })
   const intent = await createOldIntent(shop, DEBIT)
+
   await shop.cancel()
   expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('processing')
+
   shop.stripe.settle(intent, 'failed')
   await shop.runCron()
   expect([await shop.checkout(), shop.shop.failed]).toEqual([
@@ -147,6 +153,7 @@ test('a person can close an order that began with one that Stripe does not know'
 test.each(['cancel', 'status'])('an unpaid one does not hide a lost payment from %s', async (call) => {
   const shop = new HostedShop()
   const intent = await createOldIntent(shop)
+
   shop.pay(await shop.open())
   await advanceTime(HOUR_MS)
   shop.replaceJournal(createJournal())
@@ -159,6 +166,7 @@ test('says no "no" about one in 3-D Secure that Stripe will not cancel', async (
   const shop = new HostedShop()
   const intent = await createOldIntent(shop)
   const confirm = `payment_method=${THREE_D_SECURE}&return_url=https://shop.example/`
+
   await shop.step(postToStripe(shop.stripe, `payment_intents/${intent}/confirm`, confirm))
   shop.stripe.faults.add(stripeError(400, {}, { kind: 'cancel' }))
   shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
@@ -171,9 +179,11 @@ test('says no "no" about one in 3-D Secure that Stripe will not cancel', async (
 test('finds its money after a person has given up on it, when it is named again', async () => {
   const shop = new HostedShop({ cancelsDebits: false })
   const intent = await createOldIntent(shop, DEBIT)
+
   await shop.checkout({ intent })
   await advanceTime(22 * DAY_MS)
   expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'too late' } }))).toBe('canceled')
+
   shop.stripe.settle(intent)
   expect(await shop.step(shop.payments.cancel(ID, { intent }))).toBe('paid')
   shop.expectPaidOnce(5000)
@@ -190,12 +200,14 @@ test('force does not close an order whose payment the journal has lost', async (
 
 test('force ends a debit and the session beside it, after their seller has left', async () => {
   const shop = new HostedShop({ cancelsDebits: false })
+
   await shop.open({ account: 'acct_1' })
   shop.urls.clear()
   const body = `amount=5000&currency=eur&customer=cus_1&payment_method=${saveCard(shop.shop, DEBIT)}&confirm=true&off_session=true`
   await shop.step(postToStripe(shop.stripe, 'payment_intents', body, 'acct_1'))
   shop.stripe.faults.add(stripeError(429, {}, { kind: 'expire-session' }))
   expect(await shop.checkout({ account: 'acct_1', intent: lastIntent(shop.shop) })).toEqual({ status: 'checking' })
+
   shop.stripe.faults.clear()
   shop.stripe.faults.add(stripeError(403, { code: 'account_invalid' }))
   expect(await shop.step(shop.payments.cancel(ID, { force: { by: 'Ada', why: 'gone' } }))).toBe('canceled')
@@ -216,10 +228,12 @@ test.each([true, false])(
     const shop = new HostedShop({ cancelsDebits: false }, { checkout })
     const intent = await createOldIntent(shop, DEBIT)
     shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
+
     await getState(shop.shop)
     const backup = await backUp(shop.journal)
     shop.stripe.settle(intent, 'failed')
     expect(await postCharge(shop.shop, VISA)).toBe('succeeded')
+
     await advanceTime(3 * DAY_MS)
     shop.paid.length = 0
     shop.replaceJournal(await restore(backup))

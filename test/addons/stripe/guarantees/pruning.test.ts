@@ -54,6 +54,7 @@ test.each<[string, (shop: Shop) => Promise<unknown>, string]>([
 ])('prune() preserves the status of an order %s', async (_, prepare, nextTry) => {
   const shop = openShop()
   shop.orders.set(ID, { ...chairs, createdAt: new Date() })
+
   await prepare(shop)
   await advanceTime(35 * DAY_MS)
   const before = await getState(shop)

@@ -27,6 +27,7 @@ test('charges an order once its inaccessible connected account has been correcte
       : await shop.stripe.fetch(url, init)) as typeof globalThis.fetch
   const payments = shop.newBackend({ fetch })
   const charge = async (account: string) => await settled(payments.charge('order-991', { ...job, account }))
+
   expect(await charge('acct_gone')).toEqual({ status: 'refused', code: 'not-possible' })
   expect(await charge('acct_1')).toMatchObject({ status: 'paid' })
   expect(shop.stripe.ledger.charges).toMatchObject([{ account: 'acct_1' }])
@@ -47,10 +48,13 @@ test.each([
 test('does not report a replayed decline for an order that was paid after the backup', async () => {
   const shop = openShop()
   const declined = { ...chairs, paymentMethod: 'pm_card_chargeDeclined' }
+
   expect(await settled(shop.payments.charge('order-991', declined))).toMatchObject({ status: 'declined' })
+
   const backup = memoryJournal()
   await backup.insert((await entryOf(shop))!, [])
   expect(await settled(shop.payments.charge('order-991', { ...job, amount: 4000 }))).toMatchObject({ status: 'paid' })
+
   await advanceTime(600_000)
   const restored = shop.newBackend({ journal: backup })
   expect(await settled(restored.charge('order-991', declined))).toMatchObject({ status: 'paid' })
@@ -66,8 +70,10 @@ test('does not charge a saved card that was declined under version 0.1.0 when a 
     },
   }
   const paymentMethod = shop.stripe.saveCard(card as never, 'cus_1')
+
   const answer = await settled(shop.payments.charge('order-991', { ...chairs, customer: 'cus_1', paymentMethod }))
   expect(answer).toMatchObject({ status: 'declined' })
+
   await advanceTime(3 * 86_400_000)
   decline = undefined
   // Version 0.1.0 leaves the card in the body, and a page's unfinished try leaves its lease.
@@ -75,6 +81,7 @@ test('does not charge a saved card that was declined under version 0.1.0 when a 
   const request = { ...entry.request, body: `${entry.request.body}&payment_method=${paymentMethod}` }
   const claim = { owner: 'old#1', untilMs: Date.now() + 70_000 }
   expect(await shop.journal.replace({ ...entry, version: entry.version + 1, request, claim })).toBe(true)
+
   await advanceTime(120_000)
   await settled(shop.payments.resume())
   expect(shop.stripe.ledger.charges).toEqual([])
@@ -93,6 +100,7 @@ test("does not restart a PaymentIntent listing that outlasted the call's timeout
     return Response.json({ object: 'list', data: [other], has_more: pages % 25 !== 0 })
   }) as typeof globalThis.fetch
   const payments = shop.newBackend({ fetch })
+
   expect(await settled(payments.charge('order-991', job))).toEqual({ status: 'checking' })
   expect(await settled(payments.charge('order-991', job))).toMatchObject({ status: 'paid' })
   expect(pages).toBe(25)

@@ -74,8 +74,10 @@ describe.each(Object.entries(HISTORIES))('an order that is paid after %s is not 
   ])('if a backup is restored and %s', async (_name, waitMs, callsRestore) => {
     const setup = await setUp()
     const { shop, restoreBackup } = setup
+
     await begin(setup)
     expect(await shop.payByCard(VISA)).toBe('succeeded')
+
     await restoreBackup(waitMs)
     if (callsRestore) await shop.step(shop.payments.restore({ since: Date.now() - DAY_MS, account: 'acct_2' }))
     expect(await shop.payByCard(VISA)).toBe('succeeded')
@@ -96,6 +98,7 @@ test('creates nothing at Stripe for an hourly job with a removed card', async ()
   const { shop } = await setUp()
   const removed = saveCard(shop.shop, VISA)
   shop.stripe.detachCard(removed)
+
   for (let hour = 0; hour < 5; hour += 1) {
     expect(await runJob(shop.shop, removed)).toEqual({ status: 'declined', code: 'new-card-needed' })
     await advanceTime(HOUR_MS)

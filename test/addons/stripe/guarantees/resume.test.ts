@@ -78,6 +78,7 @@ test.each(Object.entries(UNFINISHED))(
   { tags: 'full' },
   async (_, begin) => {
     const shop = openShop()
+
     await addOldDeclines(shop, 60)
     const finish = await begin(shop)
     for (let index = 0; index < 60; index += 1)
@@ -94,6 +95,7 @@ test(
   { tags: 'full' },
   async () => {
     const shop = openShop()
+
     await postCharge(shop, DECLINED)
     const intent = lastIntent(shop)
     await addOldDeclines(shop, 200)
@@ -109,6 +111,7 @@ test(
   { tags: 'full' },
   async () => {
     const shop = openShop()
+
     await addOldDeclines(shop, 120)
     const fetched = new Set<string>()
     for (let run = 0; run < 30; run += 1) {

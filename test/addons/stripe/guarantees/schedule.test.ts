@@ -104,6 +104,7 @@ describe('cost', { tags: 'full' }, () => {
 
   test.each(Object.entries(ABANDONED))('%s costs at most 50 reads in ten years', async (_, begin) => {
     const shop = openOldShop()
+
     await begin(shop)
     await runCron(shop, 2 * HOUR_MS, MINUTE_MS)
     await runCron(shop, 2 * DAY_MS, HOUR_MS / 2)
@@ -122,11 +123,13 @@ describe('cost', { tags: 'full' }, () => {
     test.each(['expires', 'is replaced'])('costs at most 50 reads in ten years if its session %s', async (end) => {
       const shop = openOldShop({ stripe: { linksIntentEarly, expireDuringPayment: 'let-finish' } })
       const createdAt = Date.now()
+
       const answer = await settled(shop.payments.checkout(ID, { ...params, createdAt }))
       if (answer.status === 'requires-action') shop.stripe.paySession(answer.url, THREE_D_SECURE)
       const intent = lastIntent(shop)
       shop.stripe.addTraffic({ paid: 101 })
       if (end === 'is replaced') expect(await settled(shop.payments.cancel(ID))).toBe('processing')
+
       const reads =
         (await runCron(shop, 2 * HOUR_MS, MINUTE_MS)) +
         (await runCron(shop, 2 * DAY_MS, HOUR_MS / 2)) +
@@ -141,9 +144,11 @@ describe('cost', { tags: 'full' }, () => {
   test.each(['a session', 'a page'])('an unpaid voucher from %s costs at most 50 reads in 60 days', async (source) => {
     const shop = openOldShop({ stripe: { prices: { price_pack: { amount: 50_000, currency: 'mxn' } } } })
     shop.orders.set(ID, { amount: 50_000, currency: 'mxn', createdAt: Date.now() })
+
     if (source === 'a page') await postCharge(shop, { type: 'oxxo' })
     else shop.stripe.paySession(await openSession(shop), { type: 'oxxo' })
     expect(await settled(shop.payments.cancel(ID))).toBe('processing')
+
     const reads =
       (await runCron(shop, 2 * HOUR_MS, MINUTE_MS)) +
       (await runCron(shop, 2 * DAY_MS, HOUR_MS / 2)) +
@@ -181,9 +186,11 @@ describe('cost', { tags: 'full' }, () => {
   test('a shop with nothing open makes one read an hour, and still finds a refund that fails late', async () => {
     const failed: string[] = []
     const shop = openOldShop({ backend: { onRefundFailed: (_, id) => void failed.push(id) } })
+
     await postCharge(shop, VISA)
     await shop.payments.refund(ID, { id: 'return-1' })
     expect(await runCron(shop, DAY_MS, 5 * MINUTE_MS)).toBe(24)
+
     shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')
     await runCron(shop, 3 * DAY_MS, 3 * DAY_MS)
     expect(failed).toEqual(['return-1'])
@@ -192,6 +199,7 @@ describe('cost', { tags: 'full' }, () => {
   test('a list of events that has failed is read again from where the last one ended', async () => {
     const failed: string[] = []
     const shop = openOldShop({ backend: { onRefundFailed: (_, id) => void failed.push(id) } })
+
     await postCharge(shop, VISA)
     await shop.payments.refund(ID, { id: 'return-1' })
     await runCron(shop, HOUR_MS, HOUR_MS)
@@ -222,6 +230,7 @@ describe('cost', { tags: 'full' }, () => {
       await Promise.all(workers.map(async (worker) => await worker.close()))
       return countRequests(shop, 'retrieve')
     }
+
     // Each process checks everything once when it starts.
     expect(await countReads(4)).toBeLessThanOrEqual((await countReads(1)) + 3)
   })
@@ -230,6 +239,7 @@ describe('cost', { tags: 'full' }, () => {
 describe('an order is due', () => {
   test('a minute after a new try, however old it is', { tags: 'full' }, async () => {
     const shop = openOldShop()
+
     await postCharge(shop, DECLINED)
     await runCron(shop, 40 * DAY_MS, DAY_MS)
     await postCharge(shop, THREE_D_SECURE)
@@ -241,6 +251,7 @@ describe('an order is due', () => {
 
   test('soon after its URL was handed out again', async () => {
     const shop = openOldShop()
+
     await openSession(shop)
     await runCron(shop, 12 * HOUR_MS, HOUR_MS)
     const url = await openSession(shop)
@@ -270,6 +281,7 @@ describe('an order is due', () => {
 
   test('after the clock was wrong by a year', async () => {
     const shop = openOldShop()
+
     await postCharge(shop, DEBIT)
     const nowMs = Date.now()
     await runCron(shop, 365 * DAY_MS, 365 * DAY_MS)
@@ -281,11 +293,13 @@ describe('an order is due', () => {
 
   test('before the key window of its refund ends, after a day of failures', async () => {
     const shop = openOldShop()
+
     await postCharge(shop, VISA)
     shop.stripe.faults.add(loseRequest({ kind: 'refund' }))
     await settled(shop.payments.refund(ID, { id: 'return-1' }))
     await runCron(shop, 22 * HOUR_MS + 45 * MINUTE_MS, 5 * MINUTE_MS)
     expect(countRequests(shop, 'refund')).toBeLessThan(70)
+
     shop.stripe.faults.clear()
     await runCron(shop, 10 * MINUTE_MS, 5 * MINUTE_MS)
     expect(shop.stripe.ledger.refunds).toHaveLength(1)
@@ -302,6 +316,7 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
     { tags: 'full' },
     async (maxRequests, runs) => {
       const shop = openOldShop()
+
       await abandonSessions(shop, 60)
       // A paid session takes two requests: the session, and its PaymentIntent.
       shop.stripe.paySession(await openSession(shop))
@@ -316,6 +331,7 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
   test('finishes a check of many requests beside many short ones', { tags: 'full' }, async () => {
     const expired: string[] = []
     const shop = openOldShop({ stripe: { latencyMs: 200 }, backend: { onExpired: (id) => void expired.push(id) } })
+
     await openSession(shop)
     const order = { ...chairs, paymentMethod: DECLINED, createdAt: Date.now() }
     await settled(
@@ -343,6 +359,7 @@ describe.each(casesOfRun(Object.entries(MODES)))('a cron job of %s that its host
     const shop = openOldShop()
     shop.stripe.faults.add(loseRequest({ kind: 'confirm' }))
     const order = { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA), createdAt: Date.now() }
+
     await settled(
       Promise.all(Array.from({ length: 20 }, async (__, n) => await shop.payments.charge(`rent-${n}`, order))),
     )
@@ -363,6 +380,7 @@ describe('callbacks', () => {
       throw new Error('The warehouse is down.')
     }
     const shop = openOldShop({ backend: { onPaid } })
+
     await postCharge(shop, VISA)
     await runCron(shop, 6 * HOUR_MS, 5 * MINUTE_MS)
     calls = 0
@@ -373,6 +391,7 @@ describe('callbacks', () => {
   test('one that waits for a voucher backs off', { tags: 'full' }, async () => {
     const shop = openOldShop()
     shop.orders.set(ID, { amount: 5000, currency: 'mxn', createdAt: Date.now() })
+
     // A declined card whose caller has died leaves `onFailed` due, and the customer then takes a voucher.
     await runDyingJob(shop, saveCard(shop, DECLINED), 'after confirm')
     await advanceTime(2 * MINUTE_MS)
@@ -405,11 +424,13 @@ describe('the time limit and the signal', () => {
     async () => {
       const shop = await openSlowShop()
       const startMs = Date.now()
+
       const first = await settled(shop.newBackend().resume({ dueOnly: true, timeLimitMs: 4500 }))
       expect(Date.now() - startMs).toBe(4500)
       expect(first).toMatchObject({ failed: 0, remaining: 40 - first.checked, isComplete: false })
       expect(shop.told.length).toBeGreaterThanOrEqual(first.checked)
       expect(first.checked).toBeGreaterThan(0)
+
       await advanceTime(1000)
       const sent = shop.stripe.ledger.requests.length
       await advanceTime(10_000)
@@ -424,6 +445,7 @@ describe('the time limit and the signal', () => {
 
   test('48 reads that hang do not starve a paid session behind them', { tags: 'full' }, async () => {
     const shop = openOldShop()
+
     await abandonSessions(shop, 48)
     const url = await openSession(shop)
     const { session } = shop.stripe.paySession(url)
@@ -454,6 +476,7 @@ describe('the time limit and the signal', () => {
     const controller = new AbortController()
     let summary: PaymentsResumeSummary | undefined
     void shop.payments.resume({ signal: controller.signal }).then((result) => (summary = result))
+
     await advanceTime(500)
     controller.abort()
     await advanceTime(0)
@@ -482,6 +505,7 @@ describe('the time limit and the signal', () => {
 describe('a 429', () => {
   test('slows the run down, which still checks every order', { tags: 'full' }, async () => {
     const shop = openOldShop({ stripe: { enforcesLimits: true } })
+
     for (let index = 0; index < 120; index += 1) {
       vi.advanceTimersByTime(100)
       shop.stripe.paySession(await openSession(shop, `order-${index}`))
@@ -505,6 +529,7 @@ describe('a 429', () => {
 
 test('a poll that fails is repeated soon, and backs off during a long outage', async () => {
   const shop = openOldShop()
+
   await postCharge(shop, DEBIT)
   await runCron(shop, 8 * DAY_MS, DAY_MS)
   await advanceTime(3 * DAY_MS)
@@ -514,6 +539,7 @@ test('a poll that fails is repeated soon, and backs off during a long outage', a
     if ((await runCron(shop, MINUTE_MS, MINUTE_MS)) > 0) failures.push(minute)
   expect(failures.slice(0, 3)).toEqual([0, 1, 2])
   expect(failures.length).toBeLessThanOrEqual(5)
+
   shop.stripe.faults.clear()
   shop.stripe.settle(lastIntent(shop), 'succeeded')
   await runCron(shop, 10 * MINUTE_MS, MINUTE_MS)
@@ -522,6 +548,7 @@ test('a poll that fails is repeated soon, and backs off during a long outage', a
 
 test('an order that changes during a poll does not keep the long wait of that poll', async () => {
   const shop = openOldShop()
+
   await postCharge(shop, DEBIT)
   await advanceTime(8 * DAY_MS)
   let isChanged = false
@@ -536,6 +563,7 @@ test('an order that changes during a poll does not keep the long wait of that po
   }
   await settled(shop.newBackend({ fetch }).resume({ dueOnly: true }))
   expect(shop.told).toEqual([])
+
   await runCron(shop, MINUTE_MS, MINUTE_MS)
   expect(shop.told).toEqual([ID])
 })

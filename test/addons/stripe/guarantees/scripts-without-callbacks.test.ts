@@ -31,12 +31,14 @@ test.each<[string, (script: StripePayments, shop: Shop) => Promise<unknown>]>([
   ['a webhook', async (script, shop) => await sendWebhook(shop, 'payment_intent.succeeded', script)],
 ])('runs onPaid once after a script without callbacks saw the payment through %s', async (_, run) => {
   const shop = openShop()
+
   await postCharge(shop, THREE_D_SECURE)
   await advanceTime(2 * MINUTE_MS)
   shop.stripe.answerCheck(lastIntent(shop), 'yes')
   const script = shop.newBackend(NO_CALLBACKS)
   await run(script, shop)
   expect(await settled(script.find(ID))).toMatchObject({ status: 'paid' })
+
   await runCron(shop)
   expect(shop.told).toEqual([ID])
 })
@@ -68,6 +70,7 @@ test('runs onRefundFailed once after a script without callbacks saw the refund f
     backend: { onRefundFailed: (_, id) => failed.push(id) },
   })
   const refund = { id: 'return-7', amount: 500 }
+
   await postCharge(shop, VISA)
   await settled(shop.payments.refund(ID, refund))
   shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')

@@ -52,13 +52,16 @@ const toItems = (...prices: string[]) => ({ line_items: prices.map((price) => ({
 
 test('runs the callbacks at once, and grants once when processes list the price', async () => {
   const { payments, buy, subscribe, deliver, deploy, expectState, paid } = setUp()
+
   await buy('pack:ada:1', { quantity: 2 })
   await subscribe()
   expect(new Set(await deliver())).toEqual(new Set([200]))
+
   await payments.resume()
   expect(await payments.resume({ dueOnly: true })).toMatchObject({ checked: 0, failed: 0 })
   await expectState(0, ['basic', 'pack'])
   expect(paid).toHaveLength(3)
+
   await Promise.all([1, 2].map(() => deploy(ALL).resume({ dueOnly: true })))
   await expectState(4100)
   expect(paid).toHaveLength(3)
@@ -66,12 +69,15 @@ test('runs the callbacks at once, and grants once when processes list the price'
 
 test('a price that is listed with 0 ends its own wait, and not that of another price', { tags: 'full' }, async () => {
   const { buy, subscribe, deliver, deploy, expectState, journal } = setUp()
+
   await buy('mug:ada:1', { price: 'mug' })
   await subscribe({ stripe: toItems('basic', 'mug') })
   await deliver()
   await expectState(0, ['mug', 'mug, basic'])
+
   await deploy({ mug: 0 }).resume()
   await expectState(0, ['basic'])
+
   await deploy({ ...ALL, mug: 7 }).resume()
   await expectState(3107)
   expect((await journal.listNewest?.({ flagged: true }, 10))?.entries).toMatchObject([{ operationId: 'event-sweep' }])
@@ -89,6 +95,7 @@ test('finds a waiting grant in a journal that compares every field of a filter',
 
 test('makes the waiting grants of every page in one run', { tags: 'full' }, async () => {
   const { buy, deliver, open, configure, expectState } = setUp()
+
   for (const [nr, price] of ['pack', 'mug', 'mug', 'pack', 'mug', 'mug'].entries()) await buy(`order-${nr}`, { price })
   await deliver()
   const { journal, ...options } = configure(ALL)
@@ -142,13 +149,16 @@ test.each(['pg', 'postgres.js'])(
       },
       { ormAdapter },
     )
+
     await buy('pack:ada:1')
     await buy('mug:ada:1', { price: 'mug' })
     await deliver()
     expect([paid.length, await payments.nextOrderId('pack:ada', { used: 'fulfilled' })]).toEqual([2, 'pack:ada:2'])
+
     const next = deploy(ALL)
     expect([await next.resume({ dueOnly: true }), errors.splice(0).length]).toMatchObject([{ failed: 1 }, 1])
     await expectState(0, ['pack'])
+
     query = 'SELECT 1'
     await next.resume({ dueOnly: true })
     await expectState(500)
@@ -163,13 +173,16 @@ test('the command line explains the alert, and an acknowledged grant is still ma
   }
   // The command line goes by the database's clock.
   wait(Date.UTC(2020, 0, 1) - START_MS)
+
   await buy('order-1')
   await deliver()
   expect(await run('alerts')).toContain('grants.prices lacks')
   expect(await run('show', 'stripe-callbacks:order-1')).toContain('until grants.prices lists pack')
   expect(await run('show', 'order-1')).not.toContain('stripe-callbacks')
+
   await run('acknowledge', 'stripe-callbacks:order-1', '--by', 'Ada', '--why', 'test')
   await expectState(0)
+
   await deploy(ALL).resume()
   await expectState(500)
 })
@@ -183,6 +196,7 @@ describe.runIf(hasReleases())('beside 0.6.0', { tags: 'full' }, () => {
 
   test('the record outlasts its background work and pruning, and what it has skipped stays skipped', async () => {
     const { fake, buy, deliver, deploy, configure, expectState } = setUp()
+
     await buy('pack:ada:1', { quantity: 5 })
     await deliver(deploy({}, old))
     await buy('pack:ada:2')
@@ -210,12 +224,14 @@ describe.runIf(hasReleases())('beside 0.6.0', { tags: 'full' }, () => {
     test('grants less what was reversed, and returns that when the reversal fails', async () => {
       const { fake, buy, subscribe, deliver, deploy, expectState } = setUp()
       const other = deploy({}, getRelease())
+
       const [pack, plan] = [await buy('pack:ada:1'), await subscribe()]
       await deliver()
       const [refund, , dispute] = [fake.refund(pack, 200), fake.refund(pack, 100), fake.dispute(plan.intent)]
       await deliver(other)
       await deploy(ALL).resume()
       await expectState(350)
+
       fake.settleRefund(refund.id, 'failed')
       fake.closeDispute(dispute.id, 'won')
       await deliver(other)
@@ -227,6 +243,7 @@ describe.runIf(hasReleases())('beside 0.6.0', { tags: 'full' }, () => {
       async (listed) => {
         const { fake, payments, subscribe, change, deliver, deploy, expectState, getIntent } = setUp(listed)
         const other = deploy(listed, getRelease())
+
         const { id } = await subscribe()
         await deliver()
         wait(10 * DAY_MS)
@@ -236,6 +253,7 @@ describe.runIf(hasReleases())('beside 0.6.0', { tags: 'full' }, () => {
         await deliver(other)
         await deploy(ALL).resume()
         await expectState(3100)
+
         fake.settleRefund(refund.id, 'failed')
         await deliver(other)
         await expectState(1000 + 4200)
@@ -250,6 +268,7 @@ describe.runIf(hasReleases())('beside 0.6.0', { tags: 'full' }, () => {
     })
     const { id } = fake.addSubscription({ customer: 'cus_ada', price: 'basic' })
     const other = deploy(ALL, old)
+
     for (const process of [other, payments]) await process.restore({ since: new Date() })
     await sdk.subscriptions.update(id, { cancel_at_period_end: true })
     await deliver(other)

@@ -71,8 +71,10 @@ describe.each(ALL_RELEASES)('what the release %s has stored', (version) => {
 test('does not resend an unanswered refund from the earlier release 0.2.0 after 23 hours', async () => {
   const shop = openShop({ stripe: { faults: [loseRequest({ kind: 'refund' })] } })
   const refund = { id: 'return-7', amount: 500 }
+
   await postCharge(shop, VISA)
   expect(await settled(openRelease('0.2.0', shop).refund(ID, refund))).toEqual({ status: 'checking' })
+
   shop.stripe.faults.clear()
   await advanceTime(DAY_MS)
   await runCron(shop)

@@ -110,6 +110,7 @@ describe('at the first attempt', () => {
     async (name, _error, page, fault, alerted) => {
       const shop = openShopAt(name)
       shop.provider.onPost = fault
+
       expect(await shop.pay()).toBe(page)
       if (page === CHECKING) {
         expect(await shop.pay('ok-2')).toBe(CHECKING)
@@ -117,6 +118,7 @@ describe('at the first attempt', () => {
         return
       }
       expect(await shop.listAlerts()).toEqual(page === NOT_POSSIBLE ? [expect.stringContaining(alerted)] : [])
+
       shop.provider.onPost = undefined
       await shop.pay(undefined, 'click-2')
       shop.provider.pay()
@@ -153,12 +155,14 @@ describe.each(UNCLEAR)('after %s', (_what, unclear) => {
     const shop = openShopAt(name)
     shop.provider.nextPosts.push(unclear)
     shop.provider.onPost = fault
+
     expect([await shop.pay(), await shop.ask(300_000), await shop.ask(7_200_000)]).toEqual([
       CHECKING,
       CHECKING,
       CHECKING,
     ])
     expect(shop.provider.posts.length).toBeGreaterThan(1)
+
     shop.provider.onPost = undefined
     expect(await shop.pay('ok-2')).toBe(CHECKING)
     expect(shop.provider.charges).toHaveLength(1)
@@ -237,11 +241,13 @@ describe('at a look-up', () => {
     '%s: %s does not end the payment',
     async (name, _error, _page, fault) => {
       const shop = openShopAt(name)
+
       const page = await shop.begin()
       shop.provider.capture()
       shop.provider.onGet = fault
       expect(await shop.ask(300_000)).toBe(page)
       await expect(settled(shop.routes.refresh(ORDER))).rejects.toThrow('no answer')
+
       shop.provider.onGet = undefined
       expect(await shop.ask()).toBe('200 succeeded 5000')
     },
@@ -250,12 +256,14 @@ describe('at a look-up', () => {
 
 test('mollie: refresh does not take a malformed API key for a form that is too old', async () => {
   const shop = openShopAt('mollie')
+
   await shop.begin()
   vi.setSystemTime(Date.now() + 34 * DAY_MS)
   await settled(shop.billing.resume())
   await shop.pay(undefined, 'click-2')
   shop.provider.pay()
   expect(await shop.ask()).toBe('200 succeeded 5000')
+
   shop.provider.onGet = malformedKey
   await expect(settled(shop.routes.refresh(ORDER))).rejects.toThrow('no answer')
 })
@@ -267,10 +275,12 @@ describe('what the shop is told', () => {
   ])('checkoutCom: a flagged %s raises an alert after %i days', async (what, days) => {
     const { billing, listAlerts, pay, provider } = openShopAt('checkoutCom')
     provider.onPost = respondWith(201, { id: 'pay_7', status: 'Authorized', risk: { flagged: true } })
+
     if (what === 'try') await pay()
     else await settled(billing.charge({ amount: 5000, currency: 'eur', paymentMethod: 'ok' }, { operationId: ORDER }))
     vi.setSystemTime(Date.now() + days * DAY_MS - MINUTE_MS)
     expect(await listAlerts()).toEqual([])
+
     vi.setSystemTime(Date.now() + MINUTE_MS)
     expect(await listAlerts()).toEqual(['still-processing processing'])
   })
@@ -279,6 +289,7 @@ describe('what the shop is told', () => {
     const { provider, readWarnings, send } = openShopAt('checkoutCom')
     const ids = [30, 31, 36].map((length) => 'x'.repeat(length))
     const counts: number[] = []
+
     for (const operationId of ids) {
       await send(createTry(`ok-${operationId.length}`, { operationId }))
       counts.push(readWarnings().filter((line) => line.includes('American Express')).length)
@@ -292,8 +303,10 @@ describe('what the shop is told', () => {
     ['razorpay', 'receipt'],
   ] as const)('%s: the log names a reused %s', async (name, field) => {
     const plain = openShopAt(name, { order: { amount: 1 } })
+
     expect(await plain.pay()).toBe(NOT_POSSIBLE)
     expect(plain.readLog()).not.toContain('unique')
+
     const shop = openShopAt(name, { dialect: { body: () => ({ [field]: ORDER }) } })
     await shop.pay()
     shop.order.amount = 7000
@@ -318,10 +331,12 @@ describe('a change of provider', () => {
 
   test('a declined order is paid in the new scope, and an open one with the old routes', async () => {
     const old = openShopAt('checkoutCom')
+
     await old.send(createTry('declined', { operationId: 'order-2' }))
     await old.begin()
     expect(await settled(old.routes.refresh('order-2'))).toMatchObject({ status: 'rejected' })
     expect(await settled(old.routes.refresh(ORDER))).toMatchObject({ status: 'accepted' })
+
     const shop = openShopAt('square', { id: 'order-2', client: { journal: old.options.journal, scope: 'shop/square' } })
     old.provider.pay()
     expect([await shop.pay(), await old.ask()]).toEqual(Array(2).fill('200 succeeded 5000'))
@@ -348,6 +363,7 @@ describe("Square's package", () => {
     { tags: 'full' },
     async (category) => {
       const open: string[] = []
+
       for (const code of codes) {
         const shop = openShopAt('square')
         shop.provider.onPost = atSquare(400, category, code, '')[3]

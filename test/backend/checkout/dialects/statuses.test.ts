@@ -93,11 +93,13 @@ describe('statuses', () => {
 
   test.each(NAMES)('%s: an unknown status at a look-up leaves the payment open', async (name) => {
     const shop = openShopAt(name)
+
     const page = await shop.begin()
     shop.provider.setStatus('novel')
     expect(await shop.ask()).toBe(page)
     await expect(settled(shop.routes.refresh(ORDER))).rejects.toThrow('no answer')
     expect(shop.receipts).toEqual([])
+
     shop.provider.capture()
     expect(await shop.ask()).toBe('200 succeeded 5000')
   })
