@@ -16,7 +16,7 @@ import { MAX_SESSION_BACKOFF_MS, BACKOFF_SHARE_OF_AGE } from '../src/core/model/
 import { DAY_MS, MINUTE_MS } from '../src/core/model/time.ts'
 import { startMongod } from '../test/support/mongodb.ts'
 import { startPostgres } from '../test/support/postgres.ts'
-import { createFormBuilder, ignoreRestingHint, openShop } from '../test/support/resting-shop.ts'
+import { createFormBuilder, ignoreRestingHint, openShop } from '../test/support/backoff-shop.ts'
 import { seeded } from '../test/support/seeded.ts'
 import { progress, report } from './report.ts'
 import type { Cell } from './report.ts'

@@ -5,10 +5,10 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { markSkipsResting } from '../../../src/core/journal/list-filter.ts'
 import { DAY_MS } from '../../../src/core/model/time.ts'
-import { createFormBuilder, openShop } from '../../support/resting-shop.ts'
+import { createFormBuilder, openShop } from '../../support/backoff-shop.ts'
 import { matchEveryField } from '../../support/strict-journal.ts'
 import { after, began, named, replied } from '../model/fixtures.ts'
-import { contradict } from './resting-cases.ts'
+import { contradict } from './session-backoff-cases.ts'
 
 const form = (await createFormBuilder())('due', 10 * DAY_MS, DAY_MS)
 const { contradiction } = contradict(form)

@@ -5,8 +5,8 @@ import type { AddressInfo } from 'node:net'
 import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createCheckout } from './checkout-routes.ts'
-import { createFormCheckout } from './form-routes.ts'
-import type { FormProvider } from './form-routes.ts'
+import { createFormCheckout } from './session-routes.ts'
+import type { FormProvider } from './session-routes.ts'
 
 export interface ServerOptions {
   readonly providerUrl: string

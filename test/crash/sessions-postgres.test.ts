@@ -4,8 +4,8 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { casesOfRun, isFull } from '../support/length.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { SOON } from './checkout-setup.ts'
-import { AMOUNT, openShop, ORDER, testPrunedForms } from './forms-setup.ts'
-import type { FormProvider } from './programs/form-routes.ts'
+import { AMOUNT, openShop, ORDER, testPrunedForms } from './sessions-setup.ts'
+import type { FormProvider } from './programs/session-routes.ts'
 
 const OTHER_AMOUNT = 6100
 const ORDERS = Array.from({ length: isFull ? 6 : 2 }, (_, index) => `order-${index}`)

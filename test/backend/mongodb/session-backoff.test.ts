@@ -3,7 +3,7 @@ import { findAlerts } from 'billonce/admin'
 import { mongoJournal } from 'billonce/stores/mongodb'
 import mongoose from 'mongoose'
 import { beforeAll, expect, test } from 'vitest'
-import { buildResting, contradict, listIds, testRestingHint } from '../../core/journal/resting-cases.ts'
+import { buildResting, contradict, listIds, testRestingHint } from '../../core/journal/session-backoff-cases.ts'
 import { startMongod } from '../../support/mongodb.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
 

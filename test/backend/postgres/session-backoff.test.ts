@@ -3,7 +3,7 @@ import { findAlerts } from 'billonce/admin'
 import { postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
 import { beforeAll, expect, test } from 'vitest'
-import { buildResting, testRestingHint } from '../../core/journal/resting-cases.ts'
+import { buildResting, testRestingHint } from '../../core/journal/session-backoff-cases.ts'
 import { newDatabase } from '../../support/postgres.ts'
 
 let pool: pg.Pool

@@ -13,7 +13,7 @@ import { loseRequest, loseResponse, respondWith } from '../../support/providers/
 import type { Fault } from '../../support/providers/index.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../../support/releases.ts'
 import { advanceTime, settled, listAllEntries, virtualTime } from '../../support/world.ts'
-import { describeForms, formDialect, linkTo, openFormShop } from './form-shop.ts'
+import { describeForms, formDialect, linkTo, openFormShop } from './session-shop.ts'
 import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
 
 virtualTime()

@@ -14,8 +14,8 @@ import { removeTree } from '../support/files.ts'
 import { FakeMollie, FakeRazorpay } from '../support/providers/index.ts'
 import { repeatWhileChecking, SOON, startServer } from './checkout-setup.ts'
 import type { ServerOptions } from './programs/checkout-server.ts'
-import { createFormCheckout } from './programs/form-routes.ts'
-import type { FormProvider } from './programs/form-routes.ts'
+import { createFormCheckout } from './programs/session-routes.ts'
+import type { FormProvider } from './programs/session-routes.ts'
 
 export const ORDER = 'order-991'
 export const AMOUNT = 4800

@@ -4,8 +4,8 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test } from 'vitest'
 import { canSkipResting, markSkipsResting } from '../../../src/core/journal/list-filter.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
-import { createFormBuilder, ignoreRestingHint, openShop } from '../../support/resting-shop.ts'
-import type { Form } from '../../support/resting-shop.ts'
+import { createFormBuilder, ignoreRestingHint, openShop } from '../../support/backoff-shop.ts'
+import type { Form } from '../../support/backoff-shop.ts'
 
 const buildForm = await createFormBuilder()
 

@@ -1,7 +1,7 @@
 /** Kills a server while it creates a provider's form, and restarts it on its SQLite journal. */
 import { describe, expect, test } from 'vitest'
 import { SOON } from './checkout-setup.ts'
-import { openShop, testPrunedForms } from './forms-setup.ts'
+import { openShop, testPrunedForms } from './sessions-setup.ts'
 
 const MOMENTS = ['before the request arrives', 'before the response', 'after the response'] as const
 
