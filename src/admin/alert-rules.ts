@@ -267,7 +267,7 @@ function listWriteProblems(entry: JournalEntry, revisions: readonly JournalEntry
   if (entry.state === 'accepted') {
     const { progress: detail } = entry
     if (detail === 'processing') return [{ reason: 'still-processing', detail, sinceMs: namedAtMs }]
-    // A customer may leave her try at any point, even before its link has come.
+    // A customer may abandon a try at any point, even before its link has come.
     if (isCheckoutTry(entry))
       return [{ reason: 'action-required', detail, sinceMs: (entry.notes?.unpaidAtMs ?? namedAtMs) + MAX_CHALLENGE_MS }]
     // Once a caller has received the link, the customer may simply have abandoned the payment.

@@ -39,8 +39,8 @@ export interface Operation<P extends object, R extends Receipt, V extends string
    * Starts the operation, or joins it if it is already running. Call it from an event handler, never during render.
    * Repeated calls take effect once. Unmounting does not stop the operation, and only `options.signal` aborts the wait.
    *
-   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`, or `{ tryAgain: true }` if no other device
-   * sends this operation. With the `backend()` dialect, just call `start` again.
+   * To try again after a rejection, pass `{ revision: outcome.revision + 1 }`, or `{ tryAgain: true }` if no other
+   * device sends this operation. With the `backend()` dialect, just call `start` again.
    *
    * @returns the result of the call. It never rejects, so you do not have to await it.
    */

@@ -223,10 +223,10 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
 
   if (report?.kind === 'action') {
     const { url, data } = report
-    const form = data !== undefined && { data }
+    const sessionData = data !== undefined && { data }
     return url
-      ? { status: 'action-required', code: 'action-required', url, ...form }
-      : { status: 'incomplete', code: 'incomplete', ...form }
+      ? { status: 'action-required', code: 'action-required', url, ...sessionData }
+      : { status: 'incomplete', code: 'incomplete', ...sessionData }
   }
   if (report?.kind === 'denied') return { status: 'checking', code: report.code }
 

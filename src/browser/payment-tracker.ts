@@ -302,7 +302,8 @@ export class PaymentTracker {
     if (this.state.status === 'paid') return
     this.#knowledge = { ...this.#knowledge, ...change }
     const state = toPaymentState(this.#knowledge)
-    // Each poll parses a session's `data` anew, and a page that opens its pop-up on a change would open it again.
+    // Each poll parses a payment session's `data` anew, and a page that opens its pop-up on a change would open it
+    // again.
     const hasData = 'data' in state || 'data' in this.state
     if (hasData ? JSON.stringify(state) === JSON.stringify(this.state) : isSameState(state, this.state)) return
     this.state = state

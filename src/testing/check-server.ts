@@ -206,7 +206,7 @@ function prepareOperation(
     const billing = createBillingClient({
       ...client,
       journal: memoryJournal(),
-      // The writes are tests, so her application must not act on them.
+      // The writes are tests, so the user's application must not act on them.
       onSettled: undefined,
       names: undefined,
       operationIds: 'local',

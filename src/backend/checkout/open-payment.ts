@@ -18,7 +18,7 @@ export const MAX_STEP_MS = 8000
 
 /** What a look-up has shown beyond what the journal now holds. */
 export type LookUpResult =
-  /** `isNotFound`: the provider has responded with 400 or 404, as for a session that is too old to look up. */
+  /** `isNotFound`: the provider has responded with 400 or 404, as for a payment session that is too old to look up. */
   | { readonly kind: 'no-answer'; readonly isNotFound?: boolean }
   | { readonly kind: 'answered' }
   /** The journal keeps the first response, but the customer may have passed 3-D Secure since. */
@@ -110,12 +110,13 @@ async function askProvider(client: ClientInternals, target: JournalEntry): Promi
       return { kind: 'no-answer', isNotFound }
     }
 
-    // `classify` goes first, because a wrapper may change the link. Only `open` accepts a session without its link.
+    // `classify` goes first, because a wrapper may change the link. Only `open` accepts a payment session without its
+    // link.
     const classified = reply?.status === 200 ? billingApi.classify(target, reply) : undefined
     const verdict = classified?.kind === 'accepted' ? classified : open
     if (!verdict) return NO_ANSWER
 
-    // That a session is unpaid is stored for its alert, which needs no write for each poll.
+    // That a payment session is unpaid is stored for its alert, which needs no write for each poll.
     if (journal.clock.nowMs() > (target.notes?.unpaidAtMs ?? target.namedAtMs) + HOUR_MS)
       await recordLookUp(client, target, finding)
     return { kind: 'in-progress', progress: verdict.progress, nextAction: verdict.nextAction ?? null }
@@ -164,7 +165,7 @@ export async function resend(
 
 /**
  * Stores a revision without effect as rejected, because it would otherwise allow no next revision: one that was canceled,
- * or a lost session that an older version has left.
+ * or a lost payment session that an older version has left.
  */
 export async function rejectIfUnprocessed({ journal }: ClientInternals, target: JournalEntry): Promise<JournalEntry> {
   return await journal.change(target, (entry, nowMs) =>

@@ -20,7 +20,7 @@ export interface CheckoutOrder {
    * @default `false`
    */
   readonly paid?: boolean | null | undefined
-  /** The provider's ID of the customer, for the dialect's `body`. Take it from the session. */
+  /** The provider's ID of the customer, for the dialect's `body`. Take it from the signed-in user. */
   readonly customer?: string | null | undefined
   /** A note for the dialect's `body`, such as `Order 991`. */
   readonly description?: string | null | undefined

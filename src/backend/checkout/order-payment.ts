@@ -1,6 +1,7 @@
 /**
  * Serves one request about one order. Each try is a revision of the order's `charge`, and the journal opens a revision
- * only if all earlier ones are rejected or are sessions. That compare-and-set decides every race between devices and servers.
+ * only if all earlier ones are rejected or are payment sessions. That compare-and-set decides every race between
+ * devices and servers.
  */
 import { raceDeadline } from '../../core/async.ts'
 import { readCall } from '../../core/client/call-options.ts'
@@ -109,7 +110,7 @@ export class OrderPayment {
     const own = findOwn()
     // A try that could not open is not stored. The page sends it again.
     if (!own) return rules.CHECKING
-    // This try's session is still unpaid, but too old or for another price.
+    // This try's payment session is still unpaid, but too old or for another price.
     if (own.state !== 'rejected') return rules.isSamePrice(pageTry, order) ? rules.NOT_PAID : rules.PRICE_CHANGED
     logIfShopFault(own)
     return await this.#answerRejected(own)
@@ -140,7 +141,8 @@ export class OrderPayment {
     const unanswered = this.#listPayable().find((one) => {
       const result = this.#getResult(one)
       if (one.contradiction || rules.hasOtherReceipt(one) || result.kind !== 'no-answer') return false
-      // A closed session may be too old to look up. The webhook would fail forever, and the provider would disable it.
+      // A closed payment session may be too old to look up. The webhook would fail forever, and the provider would
+      // disable it.
       return !(state.kind === 'paid' && one.state === 'rejected' && result.isNotFound)
     })
     if (!unanswered) return outcome
@@ -157,7 +159,7 @@ export class OrderPayment {
     this.#revisions = await Promise.all(stored.map((entry) => rejectIfUnprocessed(this.#client, entry)))
   }
 
-  /** The revisions that may have been paid since they were stored: the open one, and all sessions. */
+  /** The revisions that may have been paid since they were stored: the open one, and all payment sessions. */
   #listPayable(): JournalEntry[] {
     const state = rules.decideOrderState(this.#revisions)
     return this.#revisions.filter(
@@ -193,7 +195,10 @@ export class OrderPayment {
     await this.#read()
   }
 
-  /** Before a new try, asks the provider to cancel what waits for the customer, and finds out whether that is still unpaid. */
+  /**
+   * Before a new try, asks the provider to cancel what waits for the customer, and finds out whether that is still
+   * unpaid.
+   */
   async #makeWay(order: CheckoutOrder, cancel: CheckoutRoutesOptions['cancel']): Promise<void> {
     const state = rules.decideOrderState(this.#revisions)
     let waiting: readonly JournalEntry[]
@@ -220,7 +225,10 @@ export class OrderPayment {
     return this.#revisions.filter((entry) => isPayableSession(entry) && this.#lookUps.get(entry.key)?.isOld)
   }
 
-  /** Returns `undefined` only if the page may hear "no". Otherwise the order is paid, may be, or has a session to hand out. */
+  /**
+   * Returns `undefined` only if the page may hear "no". Otherwise the order is paid, may be, or has a payment session
+   * to hand out.
+   */
   async #answerUnlessUnpaid(order: CheckoutOrder): Promise<PageAnswer | undefined> {
     const state = rules.decideOrderState(this.#revisions)
     if (state.kind === 'paid') return await this.#answerPaid(state.entry)
@@ -228,7 +236,7 @@ export class OrderPayment {
     const answer = this.#answerSessions(order)
     const old = this.#listSessionsWithOldResults()
     if (answer || old.length === 0) return answer
-    // She may have paid in one of them since another request has asked.
+    // The customer may have paid in one of them since another request has asked.
     await this.#lookUp(old, 'wait')
     return await this.#answerUnlessUnpaid(order)
   }
@@ -273,7 +281,7 @@ export class OrderPayment {
     try {
       // With shared IDs, a plain decline would allow no next revision, because another journal might have sent this one.
       const outcome = await calls.run({ ...call, operation, names: 'own', resendForMs: lengthMs }, budget)
-      // Only a session that the journal has is handed out, or its payment would never be looked up.
+      // Only a payment session that the journal has is handed out, or its payment would never be looked up.
       if (outcome.revision !== revision || isHosted) return undefined
       if (outcome.status === 'succeeded') return rules.toPaidAnswer(outcome.receipt.id, params.amount, params.currency)
       return outcome.status === 'accepted' ? toProgressAnswer(outcome) : undefined
@@ -303,7 +311,7 @@ export class OrderPayment {
   async #answerOpen(entry: JournalEntry, order: CheckoutOrder): Promise<PageAnswer> {
     const answer = this.#describeOpen(entry)
     if (answer.status !== 'checking') await this.#client.calls.markSeen(entry)
-    // After the cart has changed, the link would have her confirm the old price.
+    // After the cart has changed, the link would have the customer confirm the old price.
     return answer.status === 'requires-action' && !rules.hasPrice(entry, order) ? { ...answer, url: undefined } : answer
   }
 
@@ -314,7 +322,7 @@ export class OrderPayment {
 
   #describeOpen(entry: JournalEntry): PageAnswer {
     const result = this.#getResult(entry)
-    // An open revision that is a session has not been stored as one.
+    // An open revision that is a payment session has not been stored as one.
     if (entry.contradiction || result.kind === 'not-stored' || isPaymentSession(entry)) return rules.CHECKING
     const stored = entry.state === 'accepted' ? entry : undefined
     if (result.kind !== 'in-progress') return stored ? toProgressAnswer(stored) : rules.CHECKING

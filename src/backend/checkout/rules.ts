@@ -8,7 +8,7 @@ import type { PageAnswer } from '../page-routes/responses.ts'
 
 /**
  * Against card testing. Tries that the provider did not process do not count, so that an outage locks no
- * order. Nor do sessions, in which the provider limits the cards.
+ * order. Nor do payment sessions, in which the provider limits the cards.
  */
 const MAX_PROCESSED_TRIES = 10
 /** Every request reads all revisions of its order. */
@@ -35,8 +35,8 @@ export type OrderState =
   /** A payment may be running, or its results contradict each other. */
   | { readonly kind: 'open'; readonly entry: JournalEntry }
   /**
-   * Each revision is rejected, or is an open session. Only in this state may a page hear "no", or a new try be sent, and only
-   * if `answerSessions` has no other answer.
+   * Each revision is rejected, or is an open payment session. Only in this state may a page hear "no", or a new try be
+   * sent, and only if `answerSessions` has no other answer.
    */
   | { readonly kind: 'unpaid' }
 
@@ -44,7 +44,7 @@ export type OrderState =
 export function decideOrderState(revisions: readonly JournalEntry[]): OrderState {
   const contradicted = revisions.find(({ contradiction }) => contradiction)
   if (contradicted) return { kind: 'open', entry: contradicted }
-  // Of two paid sessions, the handler has got the earlier payment first.
+  // If two payment sessions were paid, the handler has got the earlier payment first.
   const [paid] = revisions.filter((entry) => entry.state === 'succeeded').sort((a, b) => a.settledAtMs - b.settledAtMs)
   if (paid) return { kind: 'paid', entry: paid }
   const open = revisions.find(

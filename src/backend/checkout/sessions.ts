@@ -1,4 +1,4 @@
-/** What an order's sessions mean for the page and for a new try, as pure functions. */
+/** What an order's payment sessions mean for the page and for a new try, as pure functions. */
 import { isPaymentSession } from '../../core/model/checkout-try.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry.ts'
 import { findField, isJsonObject } from '../../core/model/json.ts'
@@ -11,7 +11,10 @@ import type { LookUp } from './open-payment.ts'
 import { CHECKING, hasPrice } from './rules.ts'
 import type { Price } from './rules.ts'
 
-/** A look-up closes a session after 34 days (core/billing-api/status-look-up.ts), so she has four days to pay in it. */
+/**
+ * A look-up closes a session after 34 days (core/billing-api/status-look-up.ts), so the customer has four days to pay
+ * in it.
+ */
 const MAX_HANDED_OUT_MS = 30 * DAY_MS
 
 /** What the page passes as `paymentMethod` to get a session. */
@@ -27,8 +30,8 @@ const UNIQUE_FIELDS: ReadonlyMap<string, string> = new Map([
 ])
 
 /**
- * Returns a sentence for the log if a reused value may be why the provider made no session, and otherwise `''`. It goes by the
- * request, because Razorpay has one error code for all bad input.
+ * Returns a sentence for the log if a reused value may be why the provider made no session, and otherwise `''`. It goes
+ * by the request, because Razorpay has one error code for all bad input.
  */
 export function explainUniqueField({ attempts, dialect, request }: JournalEntry): string {
   const field = UNIQUE_FIELDS.get(dialect.name)
@@ -65,7 +68,8 @@ export function answerSessions(
   const open = revisions.filter(isOpenSession)
   const present = open.findLast((session) => hasPrice(session, price) && nowMs < session.namedAtMs + MAX_HANDED_OUT_MS)
   if (present) return handOut(present)
-  // A closed session without an answer does not count. The provider may have deleted it, and no alert would free the order.
+  // A closed session without an answer does not count. The provider may have deleted it, and no alert would free the
+  // order.
   return open.every(({ key }) => lookUps.get(key)?.result.kind === 'in-progress') ? undefined : CHECKING
 }
 

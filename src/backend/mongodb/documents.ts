@@ -26,8 +26,8 @@ export interface Row extends Columns {
   readonly lists: readonly string[]
   readonly prunableFromMs: number | null
   /**
-   * From `findSkippableBackoff`. It counts only while the row is in the list `resting`: when billonce 0.11.0 changes the
-   * entry, it leaves this field stale, but replaces `lists`.
+   * From `findSkippableBackoff`. It counts only while the row is in the list `resting`: when billonce 0.11.0 changes
+   * the entry, it leaves this field stale, but replaces `lists`.
    */
   readonly rest?: Period
   readonly entry: string

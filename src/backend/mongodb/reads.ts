@@ -1,7 +1,7 @@
 /**
  * The queries of `mongoJournal`. Listings go by the age of each entry, and not of its operation, because look-ups read
- * only the newest entries, and would miss an old order's new session. They name their index, so that their cost does not
- * depend on the planner.
+ * only the newest entries, and would miss an old order's new payment session. They name their index, so that their cost
+ * does not depend on the planner.
  */
 import { mustBe } from '../../core/errors.ts'
 import { decodeRows } from '../../core/journal/rows.ts'

@@ -216,7 +216,7 @@ function buildFilter(
   if (keyPrefix !== undefined) conditions.push(`starts_with(key, ${parameter(keyPrefix)})`)
   if (contradicted) conditions.push(FLAGGED.isContradicted)
   if (unhandled) conditions.push(IS_UNHANDLED)
-  if (filter.skipResting) conditions.push(buildNotRestingCondition(filter.skipResting, parameter))
+  if (filter.skipResting) conditions.push(buildNoBackoffCondition(filter.skipResting, parameter))
   if (flagged) {
     // Drop a flagged payment if it is the only one of its operation. OFFSET 0 forces an index lookup for each.
     const hasOtherPayment = `EXISTS (SELECT FROM ${entries} other WHERE other.name_id = ${entries}.name_id
@@ -231,16 +231,16 @@ function buildFilter(
  * `findSkippableBackoff` in SQL. It searches the entry's JSON, because older versions would not keep a new column up to
  * date, and a cast to `json` would fail the whole listing for one damaged row. A row that it cannot interpret is listed.
  */
-function buildNotRestingCondition({ fromMs, untilMs }: Period, parameter: (value: unknown) => string): string {
+function buildNoBackoffCondition({ fromMs, untilMs }: Period, parameter: (value: unknown) => string): string {
   const isOpenSession = `state = 'accepted' AND starts_with(entry, '[1,') AND strpos(entry, '"${SESSION_FIELD}":') > 0`
   const mayAlert = `strpos(entry, '},"processing",') > 0 OR strpos(entry, '"word":') > 0`
   const unpaidAtMs = `substring(right(entry, ${MAX_NOTES_LENGTH}), ${parameter(UNPAID_AT_PATTERN)}::text)::float8`
   const restMs = `least((at_ms - named_at_ms) * ${BACKOFF_SHARE_OF_AGE}, ${MAX_SESSION_BACKOFF_MS})`
 
   // OFFSET 0 keeps the planner from running the pattern once for each use of its result.
-  const isResting = `EXISTS (SELECT FROM (SELECT ${unpaidAtMs} AS at_ms OFFSET 0) unpaid
+  const isInBackoff = `EXISTS (SELECT FROM (SELECT ${unpaidAtMs} AS at_ms OFFSET 0) unpaid
     WHERE at_ms <= ${parameter(fromMs)}::float8 AND at_ms + ${restMs} > ${parameter(untilMs)}::float8)`
-  return `CASE WHEN ${isOpenSession} THEN ${mayAlert} OR NOT ${isResting} ELSE true END`
+  return `CASE WHEN ${isOpenSession} THEN ${mayAlert} OR NOT ${isInBackoff} ELSE true END`
 }
 
 /** The SQL conditions that let a query use one of the optional `LISTING_INDEXES` (schema.ts). */

@@ -132,7 +132,7 @@ export async function findProcedureCalls(
 /** Serverless code often creates a journal or a ledger for each request. */
 const givenWarnings = new Set<string>()
 
-/** Warns once in a process, because the user would otherwise find out only when she needs a backup. */
+/** Warns once in a process, because the user would otherwise find out only when a backup is needed. */
 export function warnIfUnrestorable(names: readonly string[], migration: string): void {
   const warning = `billonce: A pg_dump of this database cannot be restored without errors, because the search_path of ${names.join(' and ')} is empty. As the tables' owner, run ${migration} again. Then take a new backup.`
   if (names.length === 0 || givenWarnings.has(warning)) return

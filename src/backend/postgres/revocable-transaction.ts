@@ -1,6 +1,6 @@
 /**
- * Stops the queries of a callback that has failed. If one branch of a `Promise.all` fails, the others keep running. Their
- * writes would follow our ROLLBACK and commit by themselves, and the callback's retry would repeat them.
+ * Stops the queries of a callback that has failed. If one branch of a `Promise.all` fails, the others keep running.
+ * Their writes would follow our ROLLBACK and commit by themselves, and the callback's retry would repeat them.
  */
 import { JournalUnavailableError } from '../../core/errors.ts'
 
@@ -29,7 +29,8 @@ export async function revokeOnFailure<Db extends object, T>(db: Db, work: (db: D
       const value: unknown = Reflect.get(target, name)
 
       // Drizzle has no public hook. Its builders, prepared statements and nested transactions all send through
-      // `session.client` (https://github.com/drizzle-team/drizzle-orm/blob/main/drizzle-orm/src/node-postgres/session.ts).
+      // `session.client`
+      // (https://github.com/drizzle-team/drizzle-orm/blob/main/drizzle-orm/src/node-postgres/session.ts).
       if (name === 'session' || name === 'client') return wrapObject(value, handler)
       if (name === 'query' && typeof value === 'object') return wrapObject(value, tablesHandler)
       if (name !== 'query' || typeof value !== 'function') return value
@@ -39,7 +40,8 @@ export async function revokeOnFailure<Db extends object, T>(db: Db, work: (db: D
     },
   }
 
-  // In Drizzle's `db.query.users`, each table has the session too. A late read could fail the connection's next transaction.
+  // In Drizzle's `db.query.users`, each table has that `session` too. A late read could fail the connection's next
+  // transaction.
   const tablesHandler: ProxyHandler<object> = { get: (tables, name) => wrapObject(Reflect.get(tables, name), handler) }
 
   try {

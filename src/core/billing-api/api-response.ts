@@ -34,8 +34,9 @@ const NOT_ABOUT_THE_WRITE = [401, 407, 408, 425, 429]
 const GATEWAY_STATUSES = [502, 503, 504]
 
 /**
- * The field of a stored `nextAction` that holds a hosted session's `data` as a JSON string. Every version removes fields such
- * as `client_secret` from an object that it stores, and the customer could not return to her session without them.
+ * The field of a stored `nextAction` that holds a payment session's `data` as a JSON string. Every version removes
+ * fields such as `client_secret` from an object that it stores, and the customer could not return to that session
+ * without them.
  */
 const STORED_DATA = 'billonceData'
 
@@ -124,7 +125,7 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
   return fallback
 }
 
-/** A new session counts as not understood if it cannot be looked up, or if the customer cannot open it. */
+/** A new payment session counts as not understood if it cannot be looked up, or if the customer cannot open it. */
 export function requireUsableSession(verdict: Verdict, { key }: Asked): Verdict {
   if (verdict.kind !== 'accepted') return verdict
   const { receipt, progress, nextAction } = verdict

@@ -158,7 +158,7 @@ export interface Dialect {
   readonly lookUp?: DialectLookUp | undefined
   /** @internal From `apiDialect`: the look-ups of the routes that have `statusPath`, by kind. Absent if none has. */
   readonly statusLookUps?: ReadonlyMap<string, (entry: JournalEntry) => EntryLookUp | undefined>
-  /** @internal From `apiDialect`: a charge only creates the provider's own payment form. */
+  /** @internal From `apiDialect`: a charge only creates a payment session, the provider's hosted page or pop-up. */
   readonly isHosted?: true
   /** @internal From `apiDialect`: see try-look-up.ts. */
   readonly applyLookUp?: ApplyLookUp

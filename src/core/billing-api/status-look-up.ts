@@ -12,7 +12,10 @@ import { DAY_MS } from '../model/time.ts'
 import { warnOnce } from '../model/warn-once.ts'
 import type { Dialect, EntryLookUp, OpenFinding } from './dialect.ts'
 
-/** Four days after the routes have stopped handing a session out, and one day before `start()` stops asking for it. */
+/**
+ * Four days after the routes have stopped handing a payment session out, and one day before `start()` stops asking for
+ * it.
+ */
 const MAX_OPEN_SESSION_MS = 34 * DAY_MS
 
 interface StatusRoute {
@@ -34,8 +37,8 @@ export function assertStatusPath(statusPath: unknown, field: string): void {
 }
 
 /**
- * Returns `undefined` if the entry is neither `accepted` nor a closed session, or has no ID of the server's. A mistake in the
- * description would leave paid writes `accepted` without any sign, so each one is logged.
+ * Returns `undefined` if the entry is neither `accepted` nor a closed payment session, or has no ID of the server's. A
+ * mistake in the description would leave paid writes `accepted` without any sign, so each one is logged.
  */
 export function createStatusLookUp(route: StatusRoute, entry: JournalEntry): EntryLookUp | undefined {
   const { key, kind } = entry
@@ -76,7 +79,10 @@ function findServerId(entry: JournalEntry): string | undefined {
   return entry.state === 'rejected' ? entry.rejection.formId : undefined
 }
 
-/** Closes an old session that is still unpaid, or open entries would pile up. With `ofOneTry`, a later payment counts. */
+/**
+ * Closes an old payment session that is still unpaid, or open entries would pile up. With `ofOneTry`, a later payment
+ * counts.
+ */
 function closeIfAbandoned(
   entry: JournalEntry,
   formId: string,

@@ -26,7 +26,7 @@ export function applyLookUpToTry(entry: JournalEntry, finding: Evidence | OpenFi
 function stopIfReceiptDiffers(entry: JournalEntry, evidence: Evidence): JournalEntry {
   const isPayable = entry.state === 'rejected' ? entry.rejection.formId : !isFinal(entry)
   if (evidence.found !== 'applied' || !isCheckoutTry(entry) || !isPayable || awaitsDecision(entry)) return entry
-  // A closed session can be paid after it was pruned.
+  // A closed payment session can be paid after it was pruned.
   const expected = (entry.expected[PRUNED] as JsonObject | undefined) ?? entry.expected
   if (matchesRequest(expected, evidence.receipt)) return entry
   return {

@@ -25,8 +25,9 @@ export interface ListFilter {
   /** A key prefix. This is only an optimization hint: a journal may also return other entries. */
   readonly keyPrefix?: string | undefined
   /**
-   * @internal Leaves out the sessions whose `findSkippableBackoff` covers this whole period. This is only an optimization
-   * hint: a journal may also return them. Pass it through `toListFilter`, so that only our own journals get it.
+   * @internal Leaves out the payment sessions whose `findSkippableBackoff` covers this whole period. This is only an
+   * optimization hint: a journal may also return them. Pass it through `toListFilter`, so that only our own journals
+   * get it.
    */
   readonly skipResting?: Period | undefined
 }

@@ -1,12 +1,15 @@
 /**
- * A try is one attempt by a customer to pay, which `checkoutRoutes` stores as a revision of a charge. A session is a try whose
- * request charges nothing, and only creates a payment session: the provider's hosted page or pop-up. Every process on the
+ * A try is one attempt by a customer to pay, which `checkoutRoutes` stores as a revision of a charge. A payment session
+ * is a try whose request charges nothing, and only creates the provider's hosted page or pop-up. Every process on the
  * journal may send or settle a try, so the core has to know these few rules. backend/checkout/ has the others.
  */
 import { getEntryBase } from './entry.ts'
 import type { JournalEntry } from './entry.ts'
 
-/** The fields of the fingerprint that identify a try, and mark a session. Older versions and pruning keep the fingerprint whole. */
+/**
+ * The fields of the fingerprint that identify a try, and mark a payment session. Older versions and pruning keep the
+ * fingerprint whole.
+ */
 export const TRY_FIELD = 'checkoutTry'
 export const SESSION_FIELD = 'checkoutForm'
 

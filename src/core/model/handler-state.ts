@@ -1,6 +1,7 @@
 /**
- * A handler state is the record that `onSettled` has to run for an entry's final outcome. It is stored in `notes.onSettled`, in the
- * same write as the entry. Otherwise a crash between two writes could leave a paid order whose handler never runs.
+ * A handler state is the record that `onSettled` has to run for an entry's final outcome. It is stored in
+ * `notes.onSettled`, in the same write as the entry. Otherwise a crash between two writes could leave a paid order
+ * whose handler never runs.
  */
 import { isFinal } from './entry.ts'
 import type { EntryNotes, JournalEntry } from './entry.ts'
@@ -32,8 +33,8 @@ export function isUnhandled(entry: JournalEntry): boolean {
 }
 
 /**
- * Returns the handler state with which the next version of an entry has to be stored, or `undefined` if that version is right as
- * it is. An entry that is final already gets no handler state, so that adding a handler replays no history.
+ * Returns the handler state with which the next version of an entry has to be stored, or `undefined` if that version is
+ * right as it is. An entry that is final already gets no handler state, so that adding a handler replays no history.
  *
  * @param before the stored version, or `undefined` for a new entry
  * @param isWanted this client has a handler for the kind, or an earlier revision has a handler state

@@ -153,8 +153,8 @@ function applyReceipt(
   // A receipt has the idempotency key as its ID after "already exists", or if `read` returns no ID.
   const wouldLoseServerId = stored && stored.id !== receipt.id && receipt.id === entry.key
 
-  // A webhook may have overtaken this response, and its receipt may lack fields that the caller needs, such as the balance.
-  // `settledAtMs` stays, so the handler does not run again.
+  // A webhook may have overtaken this response, and its receipt may lack fields that the caller needs, such as the
+  // balance. `settledAtMs` stays, so the handler does not run again.
   if (word === 'succeeded' && hasReplaceableReceipt(noted) && !isDifferentEffect(entry, noted.receipt, receipt)) {
     if (!wouldLoseServerId) return { ...noted, receipt }
     if (receipt.isDescribed) return { ...noted, receipt: { ...receipt, id: stored.id } }
@@ -187,7 +187,10 @@ function applyReceipt(
   return addContradiction(next, event, { word, receipt: otherReceipt, rejection: null }, nowMs)
 }
 
-/** Whether a success may have its receipt from a webhook or a look-up. A person's receipt stays, and so does a pruned one. */
+/**
+ * Whether a success may have its receipt from a webhook or a look-up. A person's receipt stays, and so does a pruned
+ * one.
+ */
 function hasReplaceableReceipt(entry: JournalEntry): entry is SucceededEntry {
   const { attempts, evidence, state } = entry
   const isPruned = attempts.length === 0
@@ -226,7 +229,8 @@ function applyRejection(
 
   const noted = endAttempt(entry, event, { result: 'refused' }, nowMs)
 
-  // If the server forgets a decline, another attempt may have started a second payment under the key, which has succeeded.
+  // If the server forgets a decline, another attempt may have started a second payment under the key, which has
+  // succeeded.
   const isOfOneTry = rejection.ofOneTry ?? (event.freesKey && entry.attemptsBegun > 1)
   const contradictsSuccess = noted.state === 'succeeded' && rejection.behindKey && !isOfOneTry
   if (contradictsSuccess) {

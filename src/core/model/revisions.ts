@@ -13,7 +13,7 @@ import type { JournalEntry } from './entry.ts'
  * 3. A revision that may have taken effect, if this one was never sent or if its `ofOneTry` rejection does not
  *    prove that earlier payment attempts failed.
  *
- * A checkout's older sessions can be paid beside this revision, so 2 and 3 also apply to an order that has any.
+ * A checkout's older payment sessions can be paid beside this revision, so 2 and 3 also apply to an order that has any.
  */
 export function chooseDecidingRevision(
   entry: JournalEntry,

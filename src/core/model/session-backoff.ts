@@ -1,6 +1,7 @@
 /**
- * After a look-up has found a session unpaid, background look-ups skip it for an eighth of its age, or four hours at most.
- * Most sessions that stay unpaid were abandoned, and a cron job would otherwise ask for each in every run.
+ * After a look-up has found a payment session unpaid, background look-ups skip it for an eighth of its age, or four
+ * hours at most. Most sessions that stay unpaid were abandoned, and a cron job would otherwise ask for each in every
+ * run.
  */
 import { isPaymentSession } from './checkout-try.ts'
 import type { JournalEntry } from './entry.ts'
@@ -16,13 +17,14 @@ export interface Period {
 }
 
 export function isSessionInBackoff(entry: JournalEntry, nowMs: number): boolean {
-  const rest = findBackoff(entry)
-  return rest !== undefined && nowMs >= rest.fromMs && nowMs < rest.untilMs
+  const backoff = findBackoff(entry)
+  return backoff !== undefined && nowMs >= backoff.fromMs && nowMs < backoff.untilMs
 }
 
 /**
  * Returns the period in which the entry needs no look-up and can raise no alert; see `ListFilter.skipResting`. The only
- * alert of such a session begins three days after the look-up. backend/postgres/listing.ts has the same rule in SQL.
+ * alert of such a payment session begins three days after the look-up. backend/postgres/listing.ts has the same rule in
+ * SQL.
  */
 export function findSkippableBackoff(entry: JournalEntry): Period | undefined {
   const awaitsCustomer = entry.state === 'accepted' && entry.progress !== 'processing' && !entry.contradiction

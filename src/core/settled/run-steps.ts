@@ -33,7 +33,9 @@ export function countRuns(entry: JournalEntry): number {
   return getHandlerState(entry)?.runs ?? 0
 }
 
-/** Returns the handler state for a run that starts now. A run counts from its start, because it may kill its process. */
+/**
+ * Returns the handler state for a run that starts now. A run counts from its start, because it may kill its process.
+ */
 export function createLeasedHandlerState(journal: Journal, entry: JournalEntry): HandlerState {
   const lease = { owner: journal.owner, untilMs: journal.clock.nowMs() + LEASE_MS }
   return { unseen: true, lease, runs: countRuns(entry) + 1 }

@@ -1,8 +1,10 @@
 /**
- * Decides when a client's `onSettled` handlers run. An operation has one run at a time. A run that a call waits for starts
- * at once. The others share `concurrency` slots of their own, so that slow handlers do not hold up the sending of writes.
+ * Decides when a client's `onSettled` handlers run. An operation has one run at a time. A run that a call waits for
+ * starts at once. The others share `concurrency` slots of their own, so that slow handlers do not hold up the sending
+ * of writes.
  *
- * An entry's *handler state* is its stored note that a handler has to run. It also holds the lease of the client that runs it.
+ * An entry's *handler state* is its stored note that a handler has to run. It also holds the lease of the client that
+ * runs it.
  */
 import { raceDeadline, WAIT_ENDED } from '../async.ts'
 import type { Settings } from '../client/options.ts'

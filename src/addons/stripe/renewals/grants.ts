@@ -313,7 +313,7 @@ async function saveWithin(store: JournalStore, next: JournalEntry): Promise<void
 
 /**
  * A grant or revoke that exists counts as done, even with another amount. The shop's own code may have made it. If the
- * shop has erased the user, a revoke would fail forever, and a refund would create her account again.
+ * shop has erased the user, a revoke would fail forever, and a refund would create that user's account again.
  */
 async function callLedger(ledger: TransactionLedger, call: LedgerCall): Promise<void> {
   const { account, id: operationId, description } = call

@@ -62,7 +62,7 @@ export async function traceReversal(
     hasCredits &&= refunded > 0
   }
   const listeners: Listener[] = hasCredits ? ['grants'] : []
-  // An order's entry for a dispute or for another's refund runs `onReversed` itself, also in the previous release.
+  // An order's entry for a dispute or for another's refund runs `onReversed` itself, also in billonce 0.5.0.
   if (!refund || refund.kind === REFUND_KINDS.own) listeners.push('reversals')
 
   const reversal = {

@@ -2,7 +2,7 @@
  * The stored state of subscriptions, paid invoices, their reversals, and the sweep.
  *
  * None of these entries has a request body, so no version sends or prunes one. They have an endpoint of their own, or
- * are internal records, so the previous release does not work on them.
+ * are internal records, so billonce 0.5.0 does not work on them.
  */
 import { getEntryBase } from '../../../core/model/entry.ts'
 import type { JournalEntry } from '../../../core/model/entry.ts'
@@ -113,7 +113,7 @@ export function encodeTracked(entry: JournalEntry, tracked: Tracked, nowMs: numb
   }
   const receipt = { id: entry.operationId, reply: {} }
 
-  // With `processing`, the previous release would raise `still-processing` for every subscription older than three weeks.
+  // With `processing`, billonce 0.5.0 would raise `still-processing` for every subscription older than three weeks.
   if (isStale || due.length > 0)
     return { ...base, claim: entry.claim, state: 'accepted', receipt, progress: 'requires_action', nextAction: null }
 

@@ -42,7 +42,7 @@ export function razorpay(options: InPageOptions = {}): Dialect {
             fixed: {
               amount,
               currency: currency.toUpperCase(),
-              // Not `receipt`, which has to be unique, so that an order could not get a second session.
+              // Not `receipt`, which has to be unique, so that an order could not get a second payment session.
               notes: { order_id: call.operationId },
               // An order does not show an authorization, so one that waits for a capture would look unpaid.
               payment: { capture: 'automatic' },
@@ -68,7 +68,7 @@ export function razorpay(options: InPageOptions = {}): Dialect {
 function read({ json: { id, status, amount, currency, error } }: ApiResponse): ApiResult | undefined {
   if (error) return { status: 'rejected', cause: 'shop', code: error.code }
   switch (status) {
-    // `attempted` covers a failed attempt, after which she can try again.
+    // `attempted` covers a failed attempt, after which the customer can try again.
     case 'created':
     case 'attempted':
       return { status: 'requires-action', id, amount, currency, data: { order_id: id, amount, currency } }

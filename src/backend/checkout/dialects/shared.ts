@@ -45,7 +45,7 @@ export function buildUrl(getUrl: (orderId: string) => string, orderId: string, o
   return url
 }
 
-/** @throws {InvalidInputError} the page has sent no token, or has asked for a session */
+/** @throws {InvalidInputError} the page has sent no token, or has asked for a payment session */
 export function requireToken(paymentMethod: string | undefined, provider: string): string {
   mustBe(paymentMethod && paymentMethod !== HOSTED, 'paymentMethod', `a card token of ${provider}`)
   return paymentMethod
@@ -61,7 +61,7 @@ interface RequestFields {
   readonly defaults?: object
   /** These replace the user's. One that is `undefined` removes it. */
   readonly fixed: object
-  /** With one of these, the request for a session could charge by itself, or at another price. */
+  /** With one of these, the request for a payment session could charge by itself, or at another price. */
   readonly refused?: readonly string[]
 }
 

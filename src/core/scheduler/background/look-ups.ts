@@ -76,7 +76,7 @@ export class LookUpQueue {
   async scan(maxAgeMs: number, signal: AbortSignal): Promise<void> {
     const { journal, billingApi } = this.#context
     const { store } = journal
-    // Without `skipResting`, because a session's rest may end while it is queued.
+    // Without `skipResting`, because a payment session's backoff may end while it is queued.
     const filter = { ...journal.place, states: billingApi.lookUpStates }
     const due: JournalEntry[] = []
     const read = (after?: string): Promise<Page> =>
@@ -151,7 +151,8 @@ export class LookUpQueue {
     const entry = await journal.get(key).catch(() => undefined)
     if (!entry || !needsEvidence(entry) || this.#signal?.aborted) return
 
-    // Checked here and not when it is queued. A session that is late in a long queue would otherwise miss every other round.
+    // Checked here and not when it is queued. A payment session that is late in a long queue would otherwise miss every
+    // other round.
     if (!billingApi.isResting(entry)) await reconcileEntry(this.#context, entry, { lookUp })
   }
 }

@@ -28,13 +28,13 @@ export class PassReconciler {
     if (!before || this.#isOver()) return
     const untilMs = journal.clock.monotonicMs() + this.#plan.deadlineMs
 
-    // A session whose rest ends during the pass has to be listed, or it would wait for the next pass.
+    // A payment session whose backoff ends during the pass has to be listed, or it would wait for the next pass.
     const nowMs = billingApi.runtime.nowMs()
     const period = { fromMs: nowMs, untilMs: nowMs + this.#plan.deadlineMs }
-    const canRest = billingApi.settings.dialects.some((dialect) => dialect.isResting !== undefined)
+    const hasBackoff = billingApi.settings.dialects.some((dialect) => dialect.isResting !== undefined)
 
     const looking = reconcileWithDialects(this.#context, {
-      skipResting: canRest ? period : undefined,
+      skipResting: hasBackoff ? period : undefined,
       concurrency: throttle.maxConcurrency,
       isOver: () => this.#isOver() || journal.clock.monotonicMs() >= untilMs,
       lookedUp: this.#lookedUp,
