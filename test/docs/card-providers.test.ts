@@ -172,7 +172,7 @@ describe("another provider's webhook", () => {
   /** The route's own fetch finds only `pay_1`, which is captured. */
   async function setUp(reference: unknown) {
     const cards = new FakeCardProvider()
-    const shop = await startShop(cards, SHOPS.anotherClient)
+    const shop = await startShop(cards, SHOPS.otherProvider)
     const reports: unknown[] = []
     const fetch = vi.fn<(url: string) => Response>((url) =>
       url === '/payments/pay_1'
@@ -227,7 +227,7 @@ describe("another provider's webhook", () => {
 
 describe('another provider', () => {
   async function setUp(cards = new FakeCardProvider(), cancel?: () => unknown) {
-    const shop = await startShop(cards, SHOPS.anotherClient, { cancel })
+    const shop = await startShop(cards, SHOPS.otherProvider, { cancel })
     return { cards, shop, page: openPage(shop.app) }
   }
 

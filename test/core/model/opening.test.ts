@@ -341,8 +341,8 @@ describe('a custom idempotency key', () => {
   test('cannot be reused for the next revision', () => {
     const before = entry(1, WAYS.rejected, { key })
     expect(conflictOf([before], wanted({ revision: 2, idempotencyKey: key })).fields).toContain('idempotencyKey')
-    const anotherClient = 'migrated-2' as IdempotencyKey
-    expect(decideOpening([before], wanted({ revision: 2, idempotencyKey: anotherClient }), NOW_MS)).toEqual({
+    const otherKey = 'migrated-2' as IdempotencyKey
+    expect(decideOpening([before], wanted({ revision: 2, idempotencyKey: otherKey }), NOW_MS)).toEqual({
       kind: 'open',
       revision: 2,
     })
