@@ -17,12 +17,19 @@ import {
 virtualTime()
 
 const order = { operationId: 'order-1' }
-const ref = { kind: 'charge', ...order }
+const orderRef = { kind: 'charge', ...order }
 const declined = { ...coffee, paymentMethod: 'pm_declined' }
 const otherCard = { ...coffee, paymentMethod: 'pm_card_2' }
-const second = { ...order, revision: 2 }
+const revision2 = { ...order, revision: 2 }
 
-async function afterDecline(options: Parameters<typeof setUp>[0] = {}): Promise<ReturnType<typeof setUp>> {
+const SECOND_MS = 1000
+const MINUTE_MS = 60_000
+/** How long the standard dialect assumes that a request can keep running on the server. */
+const LONGEST_REQUEST_MS = 2 * MINUTE_MS
+/** More entries than any test here stores, so one page is the whole journal. */
+const PAGE_SIZE = 10
+
+async function setUpDeclinedCharge(options: Parameters<typeof setUp>[0] = {}): Promise<ReturnType<typeof setUp>> {
   const world = setUp(options)
   expect(await settled(world.billing.charge(declined, order))).toMatchObject({
     status: 'rejected',
@@ -32,36 +39,42 @@ async function afterDecline(options: Parameters<typeof setUp>[0] = {}): Promise<
   return world
 }
 
-const refusalOf = async (asked: Promise<unknown>): Promise<unknown> => {
-  const error: unknown = await settled(asked.catch((thrown: unknown) => thrown))
+/** Checks that the call throws a `RevisionRefusedError` that says it sent nothing, and returns the error. */
+async function expectRevisionError(call: Promise<unknown>): Promise<unknown> {
+  const error: unknown = await settled(call.catch((thrown: unknown) => thrown))
   expect(error).toBeInstanceOf(RevisionRefusedError)
   expect(error).toMatchObject({ code: 'ERR_REVISION_REFUSED', sentByThisCall: false })
   return error
 }
 
 test('charges another card as revision 2, with a new key, after a decline', async () => {
-  const { billing, fakeApi } = await afterDecline()
+  const { billing, fakeApi } = await setUpDeclinedCharge()
 
-  const outcome = await settled(billing.charge(otherCard, second))
+  const outcome = await settled(billing.charge(otherCard, revision2))
+
   expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
   expect(fakeApi.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_card_2' } }])
-  expect(new Set(fakeApi.ledger.requests.map((request) => request.key)).size).toBe(2)
+  expect(new Set(fakeApi.ledger.requests.map((request) => request.key)).size, 'distinct keys').toBe(2)
   expect(await listAllEntries(billing)).toMatchObject([
     { revision: 1, state: 'rejected' },
     { revision: 2, state: 'succeeded' },
   ])
-  expect(await billing.find(ref)).toMatchObject({ revision: 2, status: 'succeeded' })
-  expect(await billing.find({ ...ref, revision: 1 })).toMatchObject({ revision: 1, status: 'rejected' })
+  expect(await billing.find(orderRef)).toMatchObject({ revision: 2, status: 'succeeded' })
+  expect(await billing.find({ ...orderRef, revision: 1 })).toMatchObject({ revision: 1, status: 'rejected' })
 })
 
 test('returns the latest stored revision if the call gives none', async () => {
-  const { billing, fakeApi } = await afterDecline()
+  const { billing, fakeApi } = await setUpDeclinedCharge()
 
-  expect(await settled(billing.charge(declined, order))).toMatchObject({ status: 'rejected', source: 'journal' })
+  const afterDecline = await settled(billing.charge(declined, order))
+
+  expect(afterDecline).toMatchObject({ status: 'rejected', source: 'journal' })
   await expect(settled(billing.charge(otherCard, order))).rejects.toMatchObject({ code: 'ERR_OPERATION_CONFLICT' })
 
-  await settled(billing.charge(otherCard, second))
-  expect(await settled(billing.charge(otherCard, order))).toMatchObject({
+  await settled(billing.charge(otherCard, revision2))
+  const afterSuccess = await settled(billing.charge(otherCard, order))
+
+  expect(afterSuccess).toMatchObject({
     status: 'succeeded',
     revision: 2,
     source: 'journal',
@@ -69,29 +82,33 @@ test('returns the latest stored revision if the call gives none', async () => {
   expect(fakeApi.ledger.requests).toHaveLength(2)
 })
 
-test('charges once for concurrent calls of revision 2, from one client or two', async () => {
-  const { billing, anotherClient, fakeApi } = await afterDecline({ fakeApi: { latencyMs: 10 } })
+test('charges once for concurrent calls of revision 2, from one client or several', async () => {
+  const { billing, anotherClient, fakeApi } = await setUpDeclinedCharge({ fakeApi: { latencyMs: 10 } })
 
   const outcomes = await settled(
-    Promise.all([billing, billing, anotherClient(), anotherClient()].map((client) => client.charge(otherCard, second))),
+    Promise.all(
+      [billing, billing, anotherClient(), anotherClient()].map((client) => client.charge(otherCard, revision2)),
+    ),
   )
-  expect(outcomes.every((outcome) => outcome.status === 'succeeded' && outcome.revision === 2)).toBe(true)
-  expect(new Set(outcomes.map((outcome) => outcome.key)).size).toBe(1)
+
+  for (const outcome of outcomes) expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
+  expect(new Set(outcomes.map((outcome) => outcome.key)).size, 'distinct keys').toBe(1)
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expect(await listAllEntries(billing)).toHaveLength(2)
 })
 
 test('opens only one of two concurrently requested revisions', async () => {
-  const { billing, anotherClient, fakeApi } = await afterDecline({ fakeApi: { latencyMs: 10 } })
+  const { billing, anotherClient, fakeApi } = await setUpDeclinedCharge({ fakeApi: { latencyMs: 10 } })
 
   const results = await settled(
     Promise.allSettled([
-      billing.charge(otherCard, second),
+      billing.charge(otherCard, revision2),
       anotherClient().charge(otherCard, { ...order, revision: 3 }),
     ]),
   )
+
   expect(fakeApi.ledger.effects).toHaveLength(1)
-  expect(results.filter((result) => result.status === 'fulfilled').length).toBeGreaterThan(0)
+  expect(results.map((result) => result.status)).toContain('fulfilled')
   expect(await listAllEntries(billing)).toHaveLength(2)
 })
 
@@ -105,17 +122,22 @@ test.each<[string, Parameters<typeof setUp>[0]]>([
 ])('throws for revision 2 while revision 1 is %s, and stores and sends nothing', async (state, options) => {
   const { billing, fakeApi, journal } = setUp(options)
   await settled(billing.charge(coffee, order))
-  const before = await journal.list({}, 10)
-  const error = await refusalOf(billing.charge(otherCard, second))
+  const journalBefore = await journal.list({}, PAGE_SIZE)
+
+  const error = await expectRevisionError(billing.charge(otherCard, revision2))
+
   expect(error).toMatchObject({ reason: 'earlier-revision-open', entry: { state } })
-  expect(await journal.list({}, 10)).toEqual(before)
+  expect(await journal.list({}, PAGE_SIZE)).toEqual(journalBefore)
   expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('throws for revision 2 while revision 1 waits for 3-D Secure', async () => {
   const { billing } = setUp()
   await settled(billing.charge({ ...coffee, paymentMethod: 'pm_requires_action' }, order))
-  expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({
+
+  const error = await expectRevisionError(billing.charge(otherCard, revision2))
+
+  expect(error).toMatchObject({
     reason: 'earlier-revision-open',
     entry: { state: 'accepted' },
   })
@@ -123,42 +145,58 @@ test('throws for revision 2 while revision 1 waits for 3-D Secure', async () => 
 
 test('throws for revision 2 while revision 1 is in flight', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 1000 } })
-  const first = billing.charge(coffee, order)
+  const inFlight = billing.charge(coffee, order)
   await advanceTime(100)
-  await refusalOf(billing.charge(otherCard, second))
-  expect(await settled(first)).toMatchObject({ status: 'succeeded' })
+
+  await expectRevisionError(billing.charge(otherCard, revision2))
+
+  expect(await settled(inFlight)).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test('returns the stored success instead of opening revision 2', async () => {
   const { billing, fakeApi } = setUp()
-
   await settled(billing.charge(coffee, order))
-  expect(await settled(billing.charge(otherCard, second))).toMatchObject({
+
+  const asRevision2 = await settled(billing.charge(otherCard, revision2))
+
+  expect(asRevision2).toMatchObject({
     status: 'succeeded',
     revision: 1,
     source: 'journal',
   })
-  expect(await settled(billing.charge(otherCard, { ...order, revision: 7 }))).toMatchObject({ revision: 1 })
+
+  const asRevision7 = await settled(billing.charge(otherCard, { ...order, revision: 7 }))
+
+  expect(asRevision7).toMatchObject({ revision: 1 })
   expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
 test('throws for revision 2 after revision 1 was canceled', async () => {
   const { billing } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
   await settled(billing.charge(coffee, order))
-  await settled(billing.cancel(ref))
-  expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'earlier-revision-canceled' })
+  await settled(billing.cancel(orderRef))
+
+  const error = await expectRevisionError(billing.charge(otherCard, revision2))
+
+  expect(error).toMatchObject({ reason: 'earlier-revision-canceled' })
 })
 
 test('throws for a revision below a stored one', async () => {
   const { billing } = setUp()
   await settled(billing.charge(declined, { ...order, revision: 3 }))
-  expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'not-the-next' })
+
+  const error = await expectRevisionError(billing.charge(otherCard, revision2))
+
+  expect(error).toMatchObject({ reason: 'not-the-next' })
 })
 
 test('accepts any revision number for an operation that is not in the journal', async () => {
   const { billing, fakeApi } = setUp()
-  expect(await settled(billing.charge(coffee, { ...order, revision: 5 }))).toMatchObject({
+
+  const outcome = await settled(billing.charge(coffee, { ...order, revision: 5 }))
+
+  expect(outcome).toMatchObject({
     status: 'succeeded',
     revision: 5,
   })
@@ -166,29 +204,38 @@ test('accepts any revision number for an operation that is not in the journal', 
 })
 
 describe('a rejection that the server did not cache under the key', () => {
-  const invalid = {
+  const rejectsFirstRequest = {
     faults: [status(400, { request: 1, body: { error: { code: 'no_such_customer', message: 'No.' } } })],
   }
 
   test('blocks the next revision until recordEvidence() confirms the rejection', async () => {
-    const { billing, fakeApi } = setUp({ fakeApi: invalid })
+    const { billing, fakeApi } = setUp({ fakeApi: rejectsFirstRequest })
 
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({
+    const rejected = await settled(billing.charge(coffee, order))
+
+    expect(rejected).toMatchObject({
       status: 'rejected',
       rejection: { kind: 'invalid', code: 'no_such_customer', behindKey: false },
     })
-    expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'unrecorded-refusal' })
 
-    await recordNotApplied(billing, { kind: 'charge', ...order })
-    const outcome = await settled(billing.charge(otherCard, second))
+    const error = await expectRevisionError(billing.charge(otherCard, revision2))
+
+    expect(error).toMatchObject({ reason: 'unrecorded-refusal' })
+
+    await recordNotApplied(billing, orderRef)
+    const outcome = await settled(billing.charge(otherCard, revision2))
+
     expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('allows the next revision with names: "own"', async () => {
-    const { billing } = setUp({ client: { operationIds: 'local' }, fakeApi: invalid })
+  test("allows the next revision with operationIds: 'local'", async () => {
+    const { billing } = setUp({ client: { operationIds: 'local' }, fakeApi: rejectsFirstRequest })
     await settled(billing.charge(coffee, order))
-    expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded', revision: 2 })
+
+    const outcome = await settled(billing.charge(otherCard, revision2))
+
+    expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
   })
 })
 
@@ -198,59 +245,74 @@ test('delays the next revision while a lost attempt may still run, if the server
     fakeApi: { keepsRejections: false, faults: [loseResponse({ attempt: 1 })] },
   })
 
-  expect(await settled(billing.charge(declined, order))).toMatchObject({
+  const unproven = await settled(billing.charge(declined, order))
+
+  expect(unproven).toMatchObject({
     status: 'unknown',
     reason: 'refused-unproven',
     attempts: 2,
   })
-  expect(await refusalOf(billing.charge(otherCard, second))).toMatchObject({ reason: 'earlier-revision-open' })
 
-  await advanceTime(121_000)
-  expect(await settled(billing.resume())).toMatchObject({ rejected: 1 })
-  expect(await settled(billing.charge(otherCard, second))).toMatchObject({ status: 'succeeded' })
+  const error = await expectRevisionError(billing.charge(otherCard, revision2))
+
+  expect(error).toMatchObject({ reason: 'earlier-revision-open' })
+
+  await advanceTime(LONGEST_REQUEST_MS + SECOND_MS)
+  const summary = await settled(billing.resume())
+
+  expect(summary).toMatchObject({ rejected: 1 })
+
+  const outcome = await settled(billing.charge(otherCard, revision2))
+
+  expect(outcome).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 describe('a late success that contradicts a rejection', () => {
   /** Revision 1 is definitely rejected, and then the delayed response to its first attempt reports a success. */
-  async function contradicted(): Promise<{
+  async function setUpLateSuccess(): Promise<{
     world: ReturnType<typeof setUp>
-    late: Promise<Outcome>
-    release: () => void
+    slowCall: Promise<Outcome>
+    deliverResponse: () => void
     events: BillingEvent[]
   }> {
     const events: BillingEvent[] = []
-    let release = (): void => {}
-    const held = new Promise<void>((resolve) => (release = resolve))
+    let deliverResponse = (): void => {}
+    const responseDelivered = new Promise<void>((resolve) => (deliverResponse = resolve))
     let fetches = 0
     const world = setUp({
       fakeApi: { faults: [status(402, { request: 2, body: { error: { code: 'card_declined' } } })] },
     })
     const slow = world.anotherClient({
-      retry: { attemptTimeoutMs: 250_000, deadlineMs: 600_000 },
+      retry: { attemptTimeoutMs: 250_000, deadlineMs: 10 * MINUTE_MS },
       fetch: async (input, init) => {
         fetches += 1
         const response = await world.fakeApi.fetch(input, init)
-        if (fetches === 1) await held
+        if (fetches === 1) await responseDelivered
         return response
       },
     })
     slow.subscribe((event) => events.push(event))
-    const late = slow.charge(coffee, order)
-    await advanceTime(1000)
-    const lockless = interceptJournal(world.journal, async (call, run) =>
+
+    const slowCall = slow.charge(coffee, order)
+    await advanceTime(SECOND_MS)
+
+    // A second client takes over the lease, and its attempt is declined.
+    const withoutLeases = interceptJournal(world.journal, async (call, run) =>
       call.method === 'isGone' ? true : await run(),
     )
-    const other = world.anotherClient({ journal: lockless })
+    const other = world.anotherClient({ journal: withoutLeases })
     expect(await settled(other.charge(coffee, order))).toMatchObject({ status: 'rejected' })
-    return { world, late, release, events }
+
+    return { world, slowCall, deliverResponse, events }
   }
 
   test('emits a contradiction event and reports unknown with both results', async () => {
-    const { world, late, release, events } = await contradicted()
-    release()
+    const { world, slowCall, deliverResponse, events } = await setUpLateSuccess()
 
-    const outcome = await settled(late)
+    deliverResponse()
+    const outcome = await settled(slowCall)
+
     expect(events).toContainEqual(expect.objectContaining({ type: 'contradiction', key: outcome.key, attempt: 1 }))
     expect(outcome).toMatchObject({
       status: 'unknown',
@@ -259,11 +321,13 @@ describe('a late success that contradicts a rejection', () => {
       settled: { state: 'rejected', rejection: { code: 'card_declined' } },
       contradiction: { word: 'succeeded', attempt: 1, receipt: { id: 'ch_000001' } },
     })
+
     for (const client of [world.billing, world.anotherClient()] satisfies BillingClient[]) {
-      expect(await client.find(ref)).toMatchObject({ reason: 'contradicted' })
+      expect(await client.find(orderRef)).toMatchObject({ reason: 'contradicted' })
       expect(await settled(client.charge(coffee, order))).toMatchObject({ reason: 'contradicted' })
-      expect(await settled(client.charge(otherCard, second))).toMatchObject({ reason: 'contradicted', revision: 1 })
+      expect(await settled(client.charge(otherCard, revision2))).toMatchObject({ reason: 'contradicted', revision: 1 })
     }
+
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expect(await listAllEntries(world.billing)).toMatchObject([
       { state: 'rejected', outcome: { reason: 'contradicted' } },
@@ -271,32 +335,36 @@ describe('a late success that contradicts a rejection', () => {
   })
 
   test('stops a later revision that is already open', async () => {
-    const { world, late, release } = await contradicted()
+    const { world, slowCall, deliverResponse } = await setUpLateSuccess()
     world.fakeApi.faults.add(status(429, { when: (request) => request.body.includes('pm_card_2') }))
+    expect(await settled(world.billing.charge(otherCard, revision2))).toMatchObject({ status: 'deferred', revision: 2 })
 
-    expect(await settled(world.billing.charge(otherCard, second))).toMatchObject({ status: 'deferred', revision: 2 })
-
-    release()
-    await settled(late)
+    deliverResponse()
+    await settled(slowCall)
     world.fakeApi.faults.clear()
-    const sent = world.fakeApi.ledger.requests.length
-    expect(await settled(world.billing.charge(otherCard, second))).toMatchObject({ reason: 'contradicted' })
+    const requestCountBefore = world.fakeApi.ledger.requests.length
+
+    expect(await settled(world.billing.charge(otherCard, revision2))).toMatchObject({ reason: 'contradicted' })
     expect(await settled(world.anotherClient().resume())).toMatchObject({ total: 1, succeeded: 0 })
 
     const stop = world.anotherClient().start()
-    await advanceTime(600_000)
+    await advanceTime(10 * MINUTE_MS)
     stop()
-    expect(world.fakeApi.ledger.requests).toHaveLength(sent)
+
+    expect(world.fakeApi.ledger.requests).toHaveLength(requestCountBefore)
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
-    expect(await world.billing.find(ref)).toMatchObject({ reason: 'contradicted' })
+    expect(await world.billing.find(orderRef)).toMatchObject({ reason: 'contradicted' })
   })
 })
 
 test.each([0, -1, 1.5, Number.NaN, '2' as unknown as number, 2 ** 53])(
-  'rejects the invalid revision %s',
+  'throws for the invalid revision %s, and sends nothing',
   async (revision) => {
     const { billing, fakeApi } = setUp()
-    await expect(billing.charge(coffee, { ...order, revision })).rejects.toMatchObject({ field: 'revision' })
+
+    const charging = billing.charge(coffee, { ...order, revision })
+
+    await expect(charging).rejects.toMatchObject({ field: 'revision' })
     expect(fakeApi.ledger.requests).toHaveLength(0)
   },
 )
@@ -306,14 +374,16 @@ test('never resends a charge that waits for customer action', async () => {
   const params = { ...coffee, paymentMethod: 'pm_requires_action' }
 
   const first = await settled(billing.charge(params, order))
+
   expect(first).toMatchObject({
     status: 'accepted',
     progress: 'requires_action',
     nextAction: { type: 'redirect', url: 'https://bank.example/authenticate' },
   })
 
-  const again = await settled(anotherClient().charge(params, order))
-  expect(again).toMatchObject({
+  const repeated = await settled(anotherClient().charge(params, order))
+
+  expect(repeated).toMatchObject({
     status: 'accepted',
     nextAction: (first as { nextAction?: unknown }).nextAction,
     source: 'journal',

@@ -21,60 +21,83 @@ import type { CrashPoint, StoreCall } from './fault-injection.ts'
 virtualTime()
 
 const order = { operationId: 'order-1' }
-/** The crashed process's timers keep running here, but its calls never return a result. */
-const unheard = (): void => {}
+const orderRef = { kind: 'charge', ...order }
 
-function aWorld(faults: readonly Fault[] = []): { fakeApi: Receiver; journal: JournalStore } {
+const SECOND_MS = 1000
+const MINUTE_MS = 60_000
+/** More entries than any test here stores, so one page is the whole journal. */
+const PAGE_SIZE = 10
+const MAX_RESUME_ROUNDS = 20
+/** A client that makes this many journal calls for one charge is in a loop. */
+const RUNAWAY_JOURNAL_CALLS = 100
+
+// Where a process can crash during its first attempt, in order.
+const beforeEntryIsStored: CrashPoint = { at: 'insert', call: 1, side: 'before' }
+const beforeRequestIsSent: CrashPoint = { at: 'fetch', call: 1, side: 'before' }
+const afterRequestIsSent: CrashPoint = { at: 'fetch', call: 1, side: 'after' }
+const beforeResultIsStored: CrashPoint = { at: 'replace', call: 1, side: 'before' }
+const afterResultIsStored: CrashPoint = { at: 'replace', call: 1, side: 'after' }
+
+/** The crashed process's timers keep running here, but its calls never return a result. */
+const ignoreError = (): void => {}
+
+function createWorld(faults: readonly Fault[] = []): { fakeApi: Receiver; journal: JournalStore } {
   return { fakeApi: createFakeApi({ faults }), journal: memoryJournal() }
 }
 
 /** Simulates a restart: resumes until nothing is deliverable, as `start()` would, and then reads the outcome. */
-async function afterRestart(world: { fakeApi: Receiver; journal: JournalStore }): Promise<{
+async function restartAndResume(world: { fakeApi: Receiver; journal: JournalStore }): Promise<{
   resumed: number
   outcome: Outcome | undefined
   billing: BillingClient
 }> {
   await advanceTime(MAX_LEASE_MS)
   const { billing } = startCrashableClient(world)
+
   let resumed = 0
-  for (let round = 0; round < 20; round += 1) {
+  for (let round = 0; round < MAX_RESUME_ROUNDS; round += 1) {
     const summary = await settled(billing.resume())
     resumed += summary.total
     if (summary.waiting === 0) break
     await advanceTime(MAX_LEASE_MS)
   }
-  return { resumed, outcome: await settled(billing.find({ kind: 'charge', ...order })), billing }
+
+  return { resumed, outcome: await settled(billing.find(orderRef)), billing }
 }
 
-describe('a process crash', () => {
-  test('between storing and sending: sends the same bytes after the restart', async () => {
-    const world = aWorld()
-    const { billing, isDead } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'before' })
-    billing.charge(coffee, order).catch(unheard)
+describe('after a process crashes, the next one', () => {
+  test('sends a request that was stored but not sent, with the stored key and body', async () => {
+    const world = createWorld()
+    const { billing, isDead } = startCrashableClient(world, {}, beforeRequestIsSent)
 
-    await advanceTime(1000)
+    billing.charge(coffee, order).catch(ignoreError)
+    await advanceTime(SECOND_MS)
+
     expect(isDead()).toBe(true)
     expect(world.fakeApi.ledger.requests).toHaveLength(0)
 
-    const { entries } = await world.journal.list({}, 10)
+    const { entries } = await world.journal.list({}, PAGE_SIZE)
     expect(entries).toMatchObject([{ state: 'sending', attemptsBegun: 1, operationId: 'order-1' }])
 
-    const stored = entries[0]!.request
-    const { outcome } = await afterRestart(world)
+    const stored = entries[0]!
+    const { outcome } = await restartAndResume(world)
+
     expect(outcome).toMatchObject({ status: 'succeeded' })
-    expect(world.fakeApi.ledger.requests).toMatchObject([{ body: stored.body, key: entries[0]!.key }])
+    expect(world.fakeApi.ledger.requests).toMatchObject([{ body: stored.request.body, key: stored.key }])
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('between request and response: retries with the same key', async () => {
-    const world = aWorld()
-    const { billing } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
-    billing.charge(coffee, order).catch(unheard)
+  test('retries with the same key if the request was in flight', async () => {
+    const world = createWorld()
+    const { billing } = startCrashableClient(world, {}, afterRequestIsSent)
 
-    await advanceTime(1000)
+    billing.charge(coffee, order).catch(ignoreError)
+    await advanceTime(SECOND_MS)
+
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
 
-    const { outcome, resumed } = await afterRestart(world)
+    const { outcome, resumed } = await restartAndResume(world)
+
     expect(resumed).toBeGreaterThan(0)
     expect(outcome).toMatchObject({ status: 'succeeded' })
     expect(world.fakeApi.ledger.requests).toHaveLength(2)
@@ -82,84 +105,100 @@ describe('a process crash', () => {
     expectIdenticalRequests(world.fakeApi)
   })
 
-  test('before the response is stored: retries with the same key', async () => {
-    const world = aWorld()
-    const { billing } = startCrashableClient(world, {}, { at: 'replace', call: 1, side: 'before' })
-    billing.charge(coffee, order).catch(unheard)
+  test('retries with the same key if the response had arrived but was not stored', async () => {
+    const world = createWorld()
+    const { billing } = startCrashableClient(world, {}, beforeResultIsStored)
 
-    await advanceTime(1000)
+    billing.charge(coffee, order).catch(ignoreError)
+    await advanceTime(SECOND_MS)
+
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
 
-    const { outcome } = await afterRestart(world)
+    const { outcome } = await restartAndResume(world)
+
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, markedReplay: true })
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expectIdenticalRequests(world.fakeApi)
   })
 
-  test('after the result is stored: sends nothing more', async () => {
-    const world = aWorld()
-    const { billing } = startCrashableClient(world, {}, { at: 'replace', call: 1, side: 'after' })
-    billing.charge(coffee, order).catch(unheard)
+  test('sends nothing if the result was already stored', async () => {
+    const world = createWorld()
+    const { billing } = startCrashableClient(world, {}, afterResultIsStored)
+    billing.charge(coffee, order).catch(ignoreError)
+    await advanceTime(SECOND_MS)
 
-    await advanceTime(1000)
-    const { outcome, resumed } = await afterRestart(world)
+    const { outcome, resumed } = await restartAndResume(world)
+
     expect(resumed).toBe(0)
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 1, source: 'journal' })
     expect(world.fakeApi.ledger.requests).toHaveLength(1)
   })
 
-  test('before the entry is stored: sends nothing, and a repeated call charges once', async () => {
-    const world = aWorld()
-    const { billing } = startCrashableClient(world, {}, { at: 'insert', call: 1, side: 'before' })
-    billing.charge(coffee, order).catch(unheard)
+  test('has nothing to resume if the entry was not stored, and charges once when the call is repeated', async () => {
+    const world = createWorld()
+    const { billing } = startCrashableClient(world, {}, beforeEntryIsStored)
 
-    await advanceTime(1000)
-    expect((await world.journal.list({}, 10)).entries).toHaveLength(0)
+    billing.charge(coffee, order).catch(ignoreError)
+    await advanceTime(SECOND_MS)
 
-    const { outcome, billing: again } = await afterRestart(world)
+    expect((await world.journal.list({}, PAGE_SIZE)).entries).toHaveLength(0)
+
+    const { outcome, billing: restarted } = await restartAndResume(world)
+
     expect(outcome).toBeUndefined()
-    expect(await settled(again.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+
+    const repeated = await settled(restarted.charge(coffee, order))
+
+    expect(repeated).toMatchObject({ status: 'succeeded' })
     expect(world.fakeApi.ledger.requests).toHaveLength(1)
   })
 
-  test('followed by a repeated call instead of resume(): charges once', async () => {
-    for (const death of deaths()) {
-      const world = aWorld([loseResponse({ attempt: 1 })])
-      const { billing, kill } = startCrashableClient(world, {}, death)
-      billing.charge(coffee, order).catch(unheard)
-      await advanceTime(1000)
+  test('charges once if it repeats the call instead of calling resume()', async () => {
+    for (const crashPoint of listCrashPoints()) {
+      const world = createWorld([loseResponse({ attempt: 1 })])
+      const { billing, kill } = startCrashableClient(world, {}, crashPoint)
+      billing.charge(coffee, order).catch(ignoreError)
+      await advanceTime(SECOND_MS)
       kill()
+
       const next = startCrashableClient(world)
       const first = await settled(next.billing.charge(coffee, order))
+
       // The crashed process's lease may outlast this call's deadline. Delivery then continues.
       if (first.status !== 'succeeded') {
-        expect(first, JSON.stringify(death)).toMatchObject({ status: 'unknown', delivery: 'continues' })
+        expect(first, JSON.stringify(crashPoint)).toMatchObject({ status: 'unknown', delivery: 'continues' })
         await advanceTime(MAX_LEASE_MS)
         expect(await settled(next.billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
       }
+
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
       expectIdenticalRequests(world.fakeApi)
     }
   })
 
-  test('at any step of three attempts: charges once', async () => {
-    let died = 0
+  test('charges once, at whichever step of three attempts the crash happened', async () => {
+    // Many crash points are never reached, such as a sixth request.
+    const minCrashes = 13
+    let crashes = 0
 
-    for (const death of deaths()) {
-      const world = aWorld([loseResponse({ attempt: 1 }), status(503, { attempt: 2 })])
-      const { billing, isDead, kill } = startCrashableClient(world, {}, death)
-      billing.charge(coffee, order).catch(unheard)
-      await advanceTime(10_000)
-      if (isDead()) died += 1
+    for (const crashPoint of listCrashPoints()) {
+      const world = createWorld([loseResponse({ attempt: 1 }), status(503, { attempt: 2 })])
+      const { billing, isDead, kill } = startCrashableClient(world, {}, crashPoint)
+      billing.charge(coffee, order).catch(ignoreError)
+      await advanceTime(10 * SECOND_MS)
+      if (isDead()) crashes += 1
       kill()
-      const { outcome, billing: next } = await afterRestart(world)
+
+      const { outcome, billing: next } = await restartAndResume(world)
       const last = outcome ?? (await settled(next.charge(coffee, order)))
-      expect(last, JSON.stringify(death)).toMatchObject({ status: 'succeeded' })
+
+      expect(last, JSON.stringify(crashPoint)).toMatchObject({ status: 'succeeded' })
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
       expectIdenticalRequests(world.fakeApi)
-      expect((await world.journal.list({}, 10)).entries).toHaveLength(1)
+      expect((await world.journal.list({}, PAGE_SIZE)).entries).toHaveLength(1)
     }
-    expect(died).toBeGreaterThan(12)
+
+    expect(crashes, 'crash points reached').toBeGreaterThanOrEqual(minCrashes)
   })
 
   test.each<[string, Fault, object]>([
@@ -171,54 +210,62 @@ describe('a process crash', () => {
       { reason: 'refused-unproven' },
     ],
   ])(
-    'with a request in flight: %s on the retry does not prove that nothing was charged',
+    'reports unknown if its retry gets %s, because the request that was in flight may have charged',
     async (_what, fault, expected) => {
-      const world = aWorld([fault])
-      startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
-        .billing.charge(coffee, order)
-        .catch(unheard)
+      const world = createWorld([fault])
+      startCrashableClient(world, {}, afterRequestIsSent).billing.charge(coffee, order).catch(ignoreError)
 
-      await advanceTime(1000)
+      await advanceTime(SECOND_MS)
+
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
 
       await advanceTime(MAX_LEASE_MS)
       const { billing } = startCrashableClient(world)
-      expect(await settled(billing.charge(coffee, order))).toMatchObject({
+      const outcome = await settled(billing.charge(coffee, order))
+
+      expect(outcome).toMatchObject({
         status: 'unknown',
         delivery: 'continues',
         attempts: 2,
         ...expected,
       })
-      await expect(billing.cancel({ kind: 'charge', ...order })).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
+      await expect(billing.cancel(orderRef)).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
       await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
         code: 'ERR_REVISION_REFUSED',
       })
 
-      const [view] = await listAllEntries(billing)
-      expect(view?.attempts[0]).toMatchObject({ number: 1, result: 'unrecorded' })
-      expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
+      const [entry] = await listAllEntries(billing)
+      expect(entry?.attempts[0]).toMatchObject({ number: 1, result: 'unrecorded' })
+
+      const retried = await settled(billing.charge(coffee, order))
+
+      expect(retried).toMatchObject({ status: 'succeeded', attempts: 3 })
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
     },
   )
 
-  test('does not delay the next process if the journal knows that the lease holder is gone', async () => {
-    const world = aWorld()
-    const { billing } = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
-    billing.charge(coffee, order).catch(unheard)
+  test('does not wait for the lease if the journal knows that its holder is gone', async () => {
+    const world = createWorld()
+    const { billing } = startCrashableClient(world, {}, afterRequestIsSent)
+    billing.charge(coffee, order).catch(ignoreError)
+    await advanceTime(SECOND_MS)
 
-    await advanceTime(1000)
     const journal = interceptJournal(world.journal, async (call, run) =>
       call.method === 'isGone' ? true : await run(),
     )
-    const began = performance.now()
+    const startedAtMs = performance.now()
     const next = startCrashableClient({ ...world, journal })
-    expect(await settled(next.billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-    expect(performance.now() - began).toBeLessThan(1000)
+
+    const outcome = await settled(next.billing.charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(SECOND_MS)
     expectIdenticalRequests(world.fakeApi)
   })
 })
 
-function deaths(): CrashPoint[] {
+/** Lists a crash before and after each of the first six calls of `fetch` and of these journal methods. */
+function listCrashPoints(): CrashPoint[] {
   const sides = ['before', 'after'] as const
   const calls = [1, 2, 3, 4, 5, 6]
   return (['insert', 'replace', 'get', 'fetch', 'knowsSinceMs', 'history'] as const).flatMap((at) =>
@@ -228,65 +275,70 @@ function deaths(): CrashPoint[] {
 
 describe('queued usage', () => {
   test('is stored before the call returns, and is billed once despite a crash', async () => {
-    const world = aWorld()
+    const world = createWorld()
     const { billing, kill } = startCrashableClient(world)
 
     const queued = await settled(
       billing
         .recordUsage({ meter: 'exports', quantity: 2 }, { operationId: 'job-7', background: true })
-        .then((answer) => {
+        .then((result) => {
           kill()
-          return answer
+          return result
         }),
     )
+
     expect(queued).toMatchObject({ status: 'queued', durable: false })
 
-    const { entries } = await world.journal.list({}, 10)
+    const { entries } = await world.journal.list({}, PAGE_SIZE)
     expect(entries).toMatchObject([{ operationId: 'job-7', key: queued.key }])
 
-    const { billing: next } = await afterRestart(world)
+    const { billing: next } = await restartAndResume(world)
     await settled(next.resume())
+
     expect(world.fakeApi.ledger.effects).toMatchObject([{ params: { meter: 'exports', quantity: 2 } }])
     expectIdenticalRequests(world.fakeApi)
   })
 
   test('is not reported as queued until the write is durable', async () => {
-    let release = (): void => {}
-    const held = new Promise<void>((resolve) => (release = resolve))
+    let finishInsert = (): void => {}
+    const insertFinished = new Promise<void>((resolve) => (finishInsert = resolve))
     const journal = interceptJournal(memoryJournal(), async (call, run) => {
       const result = await run()
-      if (call.method === 'insert') await held
+      if (call.method === 'insert') await insertFinished
       return result
     })
     const { billing, fakeApi } = setUp({ journal })
-    let answer: Queued | Outcome | undefined
-    const asked = billing
-      .recordUsage({ meter: 'exports', quantity: 2 }, { operationId: 'job-7', background: true })
-      .then((given) => (answer = given))
 
-    await advanceTime(30_000)
-    expect(answer).toBeUndefined()
+    let result: Queued | Outcome | undefined
+    const recording = billing
+      .recordUsage({ meter: 'exports', quantity: 2 }, { operationId: 'job-7', background: true })
+      .then((value) => (result = value))
+    await advanceTime(30 * SECOND_MS)
+
+    expect(result).toBeUndefined()
     expect(fakeApi.ledger.requests).toHaveLength(0)
 
-    release()
-    await settled(asked)
-    expect(answer).toMatchObject({ status: 'queued' })
+    finishInsert()
+    await settled(recording)
+
+    expect(result).toMatchObject({ status: 'queued' })
   })
 })
 
 test('counts usage once if it is reported again for the same period after a crash', async () => {
-  for (const death of [
-    { at: 'fetch', call: 1, side: 'after' },
-    { at: 'replace', call: 1, side: 'before' },
-  ] as const) {
-    const world = aWorld()
+  for (const crashPoint of [afterRequestIsSent, beforeResultIsStored]) {
+    const world = createWorld()
     const report = (billing: BillingClient): Promise<Outcome> =>
       billing.recordUsage({ meter: 'exports', quantity: 7 }, { operationId: 'exports:2026-11' })
-    report(startCrashableClient(world, {}, death).billing).catch(unheard)
-    await advanceTime(1000)
+
+    report(startCrashableClient(world, {}, crashPoint).billing).catch(ignoreError)
+    await advanceTime(SECOND_MS)
+
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
+
     await advanceTime(MAX_LEASE_MS)
     const outcome = await settled(report(startCrashableClient(world).billing))
+
     expect(outcome).toMatchObject({ status: 'succeeded', receipt: { standing: { meter: 'exports', used: '7' } } })
     expect(world.fakeApi.ledger.effects).toHaveLength(1)
     expectIdenticalRequests(world.fakeApi)
@@ -294,9 +346,9 @@ test('counts usage once if it is reported again for the same period after a cras
 })
 
 const scenarios: [string, (billing: BillingClient) => Promise<Outcome | Queued>, Fault[]][] = [
-  ['a charge that goes through', (billing) => billing.charge(coffee, order), []],
+  ['a charge that succeeds at once', (billing) => billing.charge(coffee, order), []],
   [
-    'a charge whose first reply is lost',
+    'a charge whose first response is lost',
     (billing) => billing.charge(coffee, order),
     [loseResponse({ attempt: 1 }), status(503, { attempt: 2 })],
   ],
@@ -317,57 +369,68 @@ const scenarios: [string, (billing: BillingClient) => Promise<Outcome | Queued>,
 ]
 
 describe.each(scenarios)('a journal that fails once during %s', (_what, call, faults) => {
-  const table = (['before', 'after'] as const).flatMap((side) =>
-    Array.from({ length: 12 }, (_, index) => [index + 1, side] as const),
+  const journalCallsToFail = 12
+  const failurePoints = (['before', 'after'] as const).flatMap((side) =>
+    Array.from({ length: journalCallsToFail }, (_, index) => [index + 1, side] as const),
   )
 
-  test.each(table)(
-    'on journal call %i, %s it is applied: throws a typed error or returns the receipt, and charges once',
+  test.each(failurePoints)(
+    'leads to a typed error or an outcome, and one charge, if call %i fails %s it is applied',
     async (number, side) => {
-      const world = aWorld(faults)
-      const failing = failingJournal(world.journal, (one) => one.number === number, side)
+      const world = createWorld(faults)
+      const failing = failJournalCalls(world.journal, (journalCall) => journalCall.number === number, side)
       const first = startCrashableClient({ ...world, journal: failing })
-      const requestsOf = (): number => world.fakeApi.ledger.requests.length
 
-      const answer: unknown = await settled(call(first.billing).catch((error: unknown) => error))
-      if (answer instanceof Error) {
-        expect(answer).toBeInstanceOf(JournalUnavailableError)
-        expect(answer).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'unavailable' })
-        if (requestsOf() > 0 && faults.length === 0) expect(answer).toMatchObject({ sentByThisCall: true })
-        if (!(answer as JournalUnavailableError).sentByThisCall)
-          expect(String(answer)).toMatch(/This call sent nothing/)
-        expect(String(answer)).not.toMatch(/not charged/i)
+      const result: unknown = await settled(call(first.billing).catch((error: unknown) => error))
+
+      if (result instanceof Error) {
+        const hasSentRequest = world.fakeApi.ledger.requests.length > 0
+        expect(result).toBeInstanceOf(JournalUnavailableError)
+        expect(result).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'unavailable' })
+        if (hasSentRequest && faults.length === 0) expect(result).toMatchObject({ sentByThisCall: true })
+        if (!(result as JournalUnavailableError).sentByThisCall)
+          expect(String(result)).toMatch(/This call sent nothing/)
+        expect(String(result)).not.toMatch(/not charged/i)
       } else {
-        expect(['succeeded', 'queued', 'deferred', 'unknown']).toContain((answer as Outcome).status)
-        if ((answer as Outcome).status === 'deferred') expect(world.fakeApi.ledger.effects).toHaveLength(0)
+        expect(['succeeded', 'queued', 'deferred', 'unknown']).toContain((result as Outcome).status)
+        if ((result as Outcome).status === 'deferred') expect(world.fakeApi.ledger.effects).toHaveLength(0)
       }
 
-      await advanceTime(1000)
+      await advanceTime(SECOND_MS)
       await first.billing.close()
+
       expect(world.fakeApi.ledger.effects.length).toBeLessThanOrEqual(1)
 
-      const { outcome, billing } = await afterRestart(world)
+      const { outcome, billing } = await restartAndResume(world)
       const next = outcome?.status === 'succeeded' ? outcome : await settled(billing.charge(coffee, order))
       // If the first call never reached the server, the scripted 429 is still pending.
       const last = next.status === 'deferred' ? await settled(billing.charge(coffee, order)) : next
+
       expect(last).toMatchObject({ status: 'succeeded' })
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
       expectIdenticalRequests(world.fakeApi)
-      expect((await world.journal.list({}, 10)).entries).toHaveLength(1)
+      expect((await world.journal.list({}, PAGE_SIZE)).entries).toHaveLength(1)
     },
   )
 
-  test('the same client continues with the same key once the journal recovers', async () => {
-    for (const [number, side] of table) {
-      const world = aWorld(faults)
-      let isBack = false
-      const failing = failingJournal(world.journal, (one) => !isBack && one.number === number, side)
+  test('lets the same client continue with the same key after it recovers', async () => {
+    for (const [number, side] of failurePoints) {
+      const world = createWorld(faults)
+      let hasRecovered = false
+      const failing = failJournalCalls(
+        world.journal,
+        (journalCall) => !hasRecovered && journalCall.number === number,
+        side,
+      )
       const { billing } = startCrashableClient({ ...world, journal: failing })
       await settled(call(billing).catch((error: unknown) => error))
-      await advanceTime(60_000)
-      isBack = true
+      await advanceTime(MINUTE_MS)
+
+      hasRecovered = true
       if (world.fakeApi.ledger.requests.length === 0) await settled(billing.charge(coffee, order))
-      expect(await settled(billing.charge(coffee, order)), `${number} ${side}`).toMatchObject({ status: 'succeeded' })
+      const outcome = await settled(billing.charge(coffee, order))
+
+      expect(outcome, `failure ${side} journal call ${number}`).toMatchObject({ status: 'succeeded' })
       expect(world.fakeApi.ledger.effects).toHaveLength(1)
       expectIdenticalRequests(world.fakeApi)
     }
@@ -375,8 +438,8 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
 })
 
 test('sends nothing while the journal cannot be written', async () => {
-  const world = aWorld()
-  const failing = failingJournal(
+  const world = createWorld()
+  const failing = failJournalCalls(
     world.journal,
     (call) => call.method === 'insert' || call.method === 'replace',
     'before',
@@ -384,14 +447,16 @@ test('sends nothing while the journal cannot be written', async () => {
   const { billing } = startCrashableClient({ ...world, journal: failing })
 
   for (const background of [true, false]) {
-    const asked = settled(billing.charge(coffee, { ...order, background }))
-    await expect(asked).rejects.toMatchObject({
+    const charging = settled(billing.charge(coffee, { ...order, background }))
+
+    await expect(charging).rejects.toMatchObject({
       code: 'ERR_JOURNAL_UNAVAILABLE',
       sentByThisCall: false,
       cause: expect.anything(),
     })
   }
-  await advanceTime(600_000)
+
+  await advanceTime(10 * MINUTE_MS)
   expect(world.fakeApi.ledger.requests).toHaveLength(0)
 })
 
@@ -402,7 +467,9 @@ test('wraps any error from a custom journal in JournalUnavailableError, with its
       return await run()
     })
     const { billing, fakeApi, events } = setUp({ journal })
+
     const error: unknown = await settled(billing.charge(coffee, order)).catch((thrown: unknown) => thrown)
+
     expect(error).toBeInstanceOf(JournalUnavailableError)
     expect(error).toMatchObject({ fault: 'unavailable', cause, sentByThisCall: false })
     expect(events).toContainEqual(
@@ -413,89 +480,100 @@ test('wraps any error from a custom journal in JournalUnavailableError, with its
 })
 
 test('returns a receipt that could not be stored, emits an event, and resends on resume()', async () => {
-  const world = aWorld()
+  const world = createWorld()
   let isFailing = true
-  const failing = failingJournal(world.journal, (call) => isFailing && call.method === 'replace', 'before')
+  const failing = failJournalCalls(world.journal, (call) => isFailing && call.method === 'replace', 'before')
   const { billing } = startCrashableClient({ ...world, journal: failing })
   const events: unknown[] = []
   billing.subscribe((event) => events.push(event))
 
   const outcome = await settled(billing.charge(coffee, order))
+
   expect(outcome).toMatchObject({ status: 'succeeded', source: 'receiver', receipt: { id: 'ch_000001' } })
   expect(events).toContainEqual(expect.objectContaining({ type: 'storage-fault', step: 'record', key: outcome.key }))
-  expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+  expect(await billing.find(orderRef)).toMatchObject({ status: 'unknown', delivery: 'continues' })
 
   isFailing = false
-  expect(await settled(billing.resume())).toMatchObject({ total: 1, succeeded: 1 })
+  const summary = await settled(billing.resume())
+
+  expect(summary).toMatchObject({ total: 1, succeeded: 1 })
   expect(world.fakeApi.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(world.fakeApi)
 })
 
 test('does not hang if the journal loses the entry while its request is in flight', async () => {
-  const world = aWorld()
-  let calls = 0
-  let isWiped = false
-  const wiped = interceptJournal(world.journal, async (call, run) => {
-    calls += 1
-    // An endless loop would hang this test too.
-    if (calls > 1000) return await new Promise<never>(() => {})
-    if (!isWiped) return await run()
-    if (call.method === 'get') return undefined
-    return call.method === 'replace' ? false : []
-  })
+  const world = createWorld()
+  const { journal, wipe, countCalls } = createWipeableJournal(world.journal)
   const { billing } = startCrashableClient(
-    { ...world, journal: wiped },
+    { ...world, journal },
     {
       fetch: async (input, init) => {
-        isWiped = true
+        wipe()
         return await world.fakeApi.fetch(input, init)
       },
     },
   )
 
   const outcome = await settled(billing.charge(coffee, order))
+
   expect(outcome).toMatchObject({ status: 'succeeded', receipt: { id: 'ch_000001' } })
-  expect(calls).toBeLessThan(100)
+  expect(countCalls(), 'journal calls').toBeLessThan(RUNAWAY_JOURNAL_CALLS)
 })
 
-test('stops sending and reports it if the journal loses the entry between attempts', async () => {
-  const world = aWorld([status(503)])
-  let calls = 0
-  let isWiped = false
-  const wiped = interceptJournal(world.journal, async (call, run) => {
-    calls += 1
-    if (calls > 1000) return await new Promise<never>(() => {})
-    if (!isWiped) return await run()
-    if (call.method === 'get') return undefined
-    return call.method === 'replace' ? false : []
-  })
-  const { billing } = startCrashableClient({ ...world, journal: wiped })
-  const asked = billing.charge(coffee, order).catch((error: unknown) => error)
-
+test('stops sending and throws if the journal loses the entry between attempts', async () => {
+  const world = createWorld([status(503)])
+  const { journal, wipe, countCalls } = createWipeableJournal(world.journal)
+  const { billing } = startCrashableClient({ ...world, journal })
+  const charging = billing.charge(coffee, order).catch((error: unknown) => error)
   await flushPending()
-  isWiped = true
-  const error: unknown = await settled(asked)
+
+  wipe()
+  const error: unknown = await settled(charging)
+
   expect(error).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
   expect(world.fakeApi.ledger.requests).toHaveLength(1)
-  expect(calls).toBeLessThan(100)
+  expect(countCalls(), 'journal calls').toBeLessThan(RUNAWAY_JOURNAL_CALLS)
 })
 
 test('stores no credentials in the journal', async () => {
   const { billing, journal } = setUp({
     client: { credentials: { authorization: 'Bearer sk_live_secret', 'x-api-key': 'k_secret' } },
   })
+
   await settled(billing.charge(coffee, order))
-  expect(JSON.stringify(await journal.list({}, 10))).not.toMatch(/secret/)
+
+  expect(JSON.stringify(await journal.list({}, PAGE_SIZE))).not.toMatch(/secret/)
   expect(JSON.stringify(await listAllEntries(billing))).not.toMatch(/secret/)
 })
 
-function failingJournal(
+/** Wraps a journal so that it finds no entry after `wipe()`, like a browser's storage that was cleared. */
+function createWipeableJournal(inner: JournalStore) {
+  let calls = 0
+  let isWiped = false
+  const wipe = (): void => {
+    isWiped = true
+  }
+
+  const journal = interceptJournal(inner, async (call, run) => {
+    calls += 1
+    // Stop an endless loop, which would otherwise hang the test runner too.
+    if (calls > 10 * RUNAWAY_JOURNAL_CALLS) return await new Promise<never>(() => {})
+    if (!isWiped) return await run()
+    if (call.method === 'get') return undefined
+    return call.method === 'replace' ? false : []
+  })
+
+  return { journal, wipe, countCalls: () => calls }
+}
+
+/** Wraps a journal so that the chosen calls throw, either before or after they are applied. */
+function failJournalCalls(
   journal: JournalStore,
-  isHit: (call: StoreCall) => boolean,
+  shouldFail: (call: StoreCall) => boolean,
   side: 'before' | 'after',
 ): JournalStore {
   return interceptJournal(journal, async (call, run) => {
-    if (!isHit(call)) return await run()
+    if (!shouldFail(call)) return await run()
     if (side === 'after') await run()
     throw createJournalError()
   })

@@ -4,9 +4,11 @@
  */
 import { memoryJournal, OperationConflictError } from 'billonce'
 import type { BillingClient } from 'billonce'
+import type { JournalStore } from 'billonce/extend'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import {
+  BASE_URL,
   coffee,
   advanceTime,
   flushPending,
@@ -22,295 +24,371 @@ import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from './fault
 virtualTime()
 
 const order = { operationId: 'order-1' }
+const orderRef = { kind: 'charge', ...order }
 
-/** Adds pending charges to the journal. */
-async function leavePending(billing: BillingClient, count: number): Promise<void> {
+const SECOND_MS = 1000
+const MINUTE_MS = 60_000
+/** The default of `retry.attemptTimeoutMs`. */
+const ATTEMPT_TIMEOUT_MS = 30_000
+const SLOW_REQUEST_MS = ATTEMPT_TIMEOUT_MS - SECOND_MS
+/** Enough to wait out a Retry-After of five seconds, but far too short for a lease to expire. */
+const MAX_HANDOVER_MS = 10_000
+
+/** Wraps a journal so that it reports every lease holder as gone, which lets a client take over at once. */
+function ignoreLeases(journal: JournalStore): JournalStore {
+  return interceptJournal(journal, async (call, run) => (call.method === 'isGone' ? true : await run()))
+}
+
+/** Stores the charges `order-1`, `order-2` and so on while offline, so that they stay pending. */
+async function addPendingCharges(billing: BillingClient, count: number): Promise<void> {
   vi.stubGlobal('navigator', { onLine: false })
   for (let number = 1; number <= count; number += 1) {
     const controller = new AbortController()
-    const asked = billing.charge(coffee, { operationId: `order-${number}`, signal: controller.signal }).catch(() => {})
+    const charging = billing
+      .charge(coffee, { operationId: `order-${number}`, signal: controller.signal })
+      .catch(() => {})
     await flushPending()
     controller.abort()
-    await asked
+    await charging
   }
   vi.unstubAllGlobals()
 }
 
-describe('two clients on one journal', () => {
+describe('overlapping deliveries in one client', () => {
   test('concurrent resume() calls share one run, and send each entry once', async () => {
-    let listed = 0
+    const backlogSize = 20
+    let countOpenCalls = 0
     const journal = interceptJournal(memoryJournal(), (call, run) => {
-      if (call.method === 'countOpen') listed += 1
+      if (call.method === 'countOpen') countOpenCalls += 1
       return run()
     })
     const { billing, fakeApi } = setUp({ journal })
+    await addPendingCharges(billing, backlogSize)
 
-    await leavePending(billing, 20)
-    const [one, two] = await settled(Promise.all([billing.resume(), billing.resume()]))
-    expect(listed).toBe(1)
-    expect(one).toMatchObject({ total: 20, succeeded: 20 })
-    expect(two).toEqual(one)
-    expect(fakeApi.ledger.requests).toHaveLength(20)
+    const [first, second] = await settled(Promise.all([billing.resume(), billing.resume()]))
+
+    expect(countOpenCalls, 'one countOpen() call for each run').toBe(1)
+    expect(first).toMatchObject({ total: backlogSize, succeeded: backlogSize })
+    expect(second).toEqual(first)
+    expect(fakeApi.ledger.requests).toHaveLength(backlogSize)
   })
 
-  test('online, visibilitychange and pageshow in one tick make one attempt for each entry', async () => {
+  test('simultaneous online, visibilitychange and pageshow events cause one attempt for each entry', async () => {
     await inPage(async (page) => {
+      const backlogSize = 5
       const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 2000 } })
-      await leavePending(billing, 5)
+      await addPendingCharges(billing, backlogSize)
       vi.stubGlobal('navigator', { onLine: false })
+
       const stop = billing.start()
-      await advanceTime(10_000)
+      await advanceTime(10 * SECOND_MS)
+
       expect(fakeApi.ledger.requests).toHaveLength(0)
+
       vi.stubGlobal('navigator', { onLine: true })
       page.fire('online', 'visibilitychange', 'pageshow')
       await advanceTime(500)
+      // The requests are still in flight.
       page.fire('pageshow', 'online')
       const resumed = billing.resume()
-      await advanceTime(60_000)
-      expect(await settled(resumed)).toMatchObject({ total: 5, succeeded: 5 })
-      expect(fakeApi.ledger.requests).toHaveLength(5)
-      expect(fakeApi.ledger.effects).toHaveLength(5)
+      await advanceTime(MINUTE_MS)
+
+      expect(await settled(resumed)).toMatchObject({ total: backlogSize, succeeded: backlogSize })
+      expect(fakeApi.ledger.requests).toHaveLength(backlogSize)
+      expect(fakeApi.ledger.effects).toHaveLength(backlogSize)
+
       stop()
-      await advanceTime(60_000)
+      await advanceTime(MINUTE_MS)
+
       expect(page.listeners()).toBe(0)
     })
   })
 
-  test('a call, a resume and background delivery share one attempt', async () => {
+  test('charge(), resume() and start() share one attempt', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 2000 } })
+    await addPendingCharges(billing, 1)
 
-    await leavePending(billing, 1)
     const stop = billing.start()
     const [outcome, summary] = await settled(Promise.all([billing.charge(coffee, order), billing.resume()]))
+
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 1 })
     expect(summary).toMatchObject({ succeeded: 1 })
     expect(fakeApi.ledger.requests).toHaveLength(1)
+
     stop()
   })
 })
 
-describe('two clients that drain one journal of 50', () => {
+describe('clients that work through the same backlog', () => {
+  const backlogSize = 50
+
   test('send each entry once with resume()', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 100 } })
-    await leavePending(billing, 50)
-    const [one, two] = await settled(Promise.all([billing.resume(), anotherClient().resume()]))
-    expect(one).toMatchObject({ total: 50, succeeded: 50 })
-    expect(two.succeeded + two.waiting).toBe(two.total)
-    expect(fakeApi.ledger.requests).toHaveLength(50)
-    expect(fakeApi.ledger.effects).toHaveLength(50)
+    await addPendingCharges(billing, backlogSize)
+
+    const [first, second] = await settled(Promise.all([billing.resume(), anotherClient().resume()]))
+
+    expect(first).toMatchObject({ total: backlogSize, succeeded: backlogSize })
+    expect(second.succeeded + second.waiting).toBe(second.total)
+    expect(fakeApi.ledger.requests).toHaveLength(backlogSize)
+    expect(fakeApi.ledger.effects).toHaveLength(backlogSize)
   })
 
   test('send each entry once with start()', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 100 } })
-    await leavePending(billing, 50)
+    await addPendingCharges(billing, backlogSize)
+
     const stops = [billing, anotherClient(), anotherClient()].map((client) => client.start())
-    await advanceTime(60_000)
-    expect(fakeApi.ledger.requests).toHaveLength(50)
-    expect(fakeApi.ledger.effects).toHaveLength(50)
+    await advanceTime(MINUTE_MS)
+
+    expect(fakeApi.ledger.requests).toHaveLength(backlogSize)
+    expect(fakeApi.ledger.effects).toHaveLength(backlogSize)
+
     for (const stop of stops) stop()
   })
 
   test('settle each entry once, with one key and body, even if leases are ignored', async () => {
     const { billing, anotherClient, fakeApi, journal } = setUp({ fakeApi: { latencyMs: 100 } })
+    await addPendingCharges(billing, backlogSize)
+    const withoutLeases = ignoreLeases(journal)
+    const clients = [anotherClient({ journal: withoutLeases }), anotherClient({ journal: withoutLeases })]
 
-    await leavePending(billing, 50)
-    const lockless = interceptJournal(journal, async (call, run) => (call.method === 'isGone' ? true : await run()))
-    const clients = [anotherClient({ journal: lockless }), anotherClient({ journal: lockless })]
     await settled(Promise.all(clients.map((client) => client.resume())))
     await settled(Promise.all(clients.map((client) => client.resume())))
-    expect(fakeApi.ledger.requests.length).toBeGreaterThan(50)
-    expect(fakeApi.ledger.effects).toHaveLength(50)
+
+    expect(fakeApi.ledger.requests.length).toBeGreaterThan(backlogSize)
+    expect(fakeApi.ledger.effects).toHaveLength(backlogSize)
     expect(fakeApi.ledger.duplicates()).toEqual([])
     expect(fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
 
-    const views = await listAllEntries(billing)
-    expect(views.map((view) => view.state)).toEqual(Array.from({ length: 50 }, () => 'succeeded'))
+    const entries = await listAllEntries(billing)
+    expect(entries.map((entry) => entry.state)).toEqual(Array.from({ length: backlogSize }, () => 'succeeded'))
   })
 })
 
 describe('a hidden tab, whose timers run once a minute', () => {
   test('keeps its lease during a slow request without renewing it, so another tab sends nothing', async () => {
     // The other tab gives up before the slow request ends. No timer of the first tab runs meanwhile.
-    const { billing, anotherClient, fakeApi, journal } = setUp({ fakeApi: { faults: [delay(29_000, { attempt: 1 })] } })
+    const { billing, anotherClient, fakeApi, journal } = setUp({
+      fakeApi: { faults: [delay(SLOW_REQUEST_MS, { attempt: 1 })] },
+    })
     const writes: string[] = []
     const watched = interceptJournal(journal, async (call, run) => {
       if (call.method === 'replace') writes.push('replace')
       return await run()
     })
-    const hidden = anotherClient({ journal: watched }).charge(coffee, order)
+    const hiddenTabCharge = anotherClient({ journal: watched }).charge(coffee, order)
+    await advanceTime(SECOND_MS)
 
-    await advanceTime(1000)
     const other = anotherClient()
     const stop = other.start()
-    await advanceTime(20_000)
-    expect(await settled(other.resume({ deadlineMs: 5000 }))).toMatchObject({ total: 1, waiting: 1 })
+    await advanceTime(20 * SECOND_MS)
+    const summary = await settled(other.resume({ deadlineMs: 5000 }))
+
+    expect(summary).toMatchObject({ total: 1, waiting: 1 })
     expect(fakeApi.ledger.requests).toHaveLength(1)
-    // Nothing renewed the lease; it was long enough from the start.
-    expect(writes).toEqual([])
-    expect(await settled(hidden)).toMatchObject({ status: 'succeeded', attempts: 1 })
+    // The lease was long enough from the start.
+    expect(writes, 'lease renewals').toEqual([])
+
+    const outcome = await settled(hiddenTabCharge)
+
+    expect(outcome).toMatchObject({ status: 'succeeded', attempts: 1 })
 
     stop()
     expect(fakeApi.ledger.requests).toHaveLength(1)
-    expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })
+    expect(await billing.find(orderRef)).toMatchObject({ status: 'succeeded' })
   })
 
-  test.each([1, 2])('holds a lease for one attempt plus a minute, at attempt %i', async (number) => {
+  test.each([1, 2])('takes a lease for the attempt timeout plus a minute at attempt %i', async (number) => {
     const faults = number === 2 ? [status(503, { attempt: 1 })] : []
     const { anotherClient, journal } = setUp({ fakeApi: { faults, latencyMs: 1000 } })
-    const first = anotherClient({ retry: { baseDelayMs: 0 } }).charge(coffee, order)
 
+    const charging = anotherClient({ retry: { baseDelayMs: 0 } }).charge(coffee, order)
     await advanceTime(10)
+
     const [entry] = await journal.history({ scope: SCOPE, kind: 'charge', operationId: order.operationId })
     expect(entry?.attempts).toHaveLength(number)
-    expect((entry?.claim?.untilMs ?? 0) - (entry?.attempts.at(-1)?.beganAtMs ?? 0)).toBe(30_000 + 60_000)
-    await settled(first)
+
+    const leaseMs = (entry?.claim?.untilMs ?? 0) - (entry?.attempts.at(-1)?.beganAtMs ?? 0)
+    expect(leaseMs).toBe(ATTEMPT_TIMEOUT_MS + MINUTE_MS)
+
+    await settled(charging)
   })
 
   test('holds its lease between attempts despite the throttled timers', async () => {
     const { anotherClient, fakeApi, journal } = setUp({ fakeApi: { faults: [status(503, { attempt: 1 })] } })
-    const first = anotherClient({ retry: { baseDelayMs: 30_000 } }).charge(coffee, order)
+
+    const charging = anotherClient({ retry: { baseDelayMs: 30_000 } }).charge(coffee, order)
     await advanceTime(10)
+
     const [entry] = await journal.history({ scope: SCOPE, kind: 'charge', operationId: order.operationId })
-    expect((entry?.claim?.untilMs ?? 0) - Date.now()).toBeGreaterThan(60_000)
-    await settled(first)
+    const remainingLeaseMs = (entry?.claim?.untilMs ?? 0) - Date.now()
+    expect(remainingLeaseMs).toBeGreaterThan(MINUTE_MS)
+
+    await settled(charging)
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
-describe('an unexpectedly slow request', () => {
-  test('is repeated with the same key by another caller, who gets the same result', async () => {
-    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [delay(29_000, { attempt: 1 })] } })
-    const one = billing.charge(coffee, order)
+describe('a second client that calls an unfinished operation', () => {
+  test('gets the same result as the first client, whose request is slow', async () => {
+    const maxRequests = 5
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [delay(SLOW_REQUEST_MS, { attempt: 1 })] } })
+    const firstCall = billing.charge(coffee, order)
+    await advanceTime(SECOND_MS)
 
-    await advanceTime(1000)
-    const two = anotherClient().charge(coffee, order)
-    expect(await settled(two)).toMatchObject({ status: 'succeeded' })
-    expect(await settled(one)).toMatchObject({ status: 'succeeded' })
+    const secondCall = anotherClient().charge(coffee, order)
+
+    expect(await settled(secondCall)).toMatchObject({ status: 'succeeded' })
+    expect(await settled(firstCall)).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
-    expect(fakeApi.ledger.requests.length).toBeLessThan(6)
+    expect(fakeApi.ledger.requests.length).toBeLessThanOrEqual(maxRequests)
     expectIdenticalRequests(fakeApi)
   })
 
-  test('keeps its lease during the delays between attempts', async () => {
+  test('sends no extra request while the first client waits between attempts', async () => {
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '20' } })] },
     })
-    const one = billing.charge(coffee, order)
+    const firstCall = billing.charge(coffee, order)
+    await advanceTime(SECOND_MS)
 
-    await advanceTime(1000)
-    const two = anotherClient().charge(coffee, order)
-    expect(await settled(two)).toMatchObject({ status: 'succeeded', attempts: 2 })
-    expect(await settled(one)).toMatchObject({ status: 'succeeded' })
+    const secondCall = anotherClient().charge(coffee, order)
+
+    expect(await settled(secondCall)).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect(await settled(firstCall)).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.requests).toHaveLength(2)
   })
 
-  test('is repeated with the same key after a takeover, and both clients get one result', async () => {
-    const { billing, anotherClient, fakeApi, journal } = setUp({ fakeApi: { faults: [delay(20_000, { attempt: 1 })] } })
-    const lockless = interceptJournal(journal, async (call, run) => (call.method === 'isGone' ? true : await run()))
-    const one = billing.charge(coffee, order)
+  test('resends with the same key if it takes over the lease, and both clients succeed', async () => {
+    const { billing, anotherClient, fakeApi, journal } = setUp({
+      fakeApi: { faults: [delay(20 * SECOND_MS, { attempt: 1 })] },
+    })
+    const withoutLeases = ignoreLeases(journal)
+    const firstCall = billing.charge(coffee, order)
+    await advanceTime(SECOND_MS)
 
-    await advanceTime(1000)
-    const two = anotherClient({ journal: lockless, retry: { maxAttempts: 50 } }).charge(coffee, order)
-    const outcomes = await settled(Promise.all([one, two]))
-    expect(outcomes.map((outcome) => outcome.status)).toEqual(['succeeded', 'succeeded'])
+    const secondCall = anotherClient({ journal: withoutLeases, retry: { maxAttempts: 50 } }).charge(coffee, order)
+    const [first, second] = await settled(Promise.all([firstCall, secondCall]))
+
+    expect(first.status, 'the first client').toBe('succeeded')
+    expect(second.status, 'the client that took over').toBe('succeeded')
     expect(fakeApi.ledger.requests.length).toBeGreaterThan(1)
     expect(fakeApi.ledger.effects).toHaveLength(1)
     expectIdenticalRequests(fakeApi)
 
-    const [view] = await listAllEntries(billing)
-    expect(view).toMatchObject({ state: 'succeeded' })
-    expect(view?.attempts[0]).toMatchObject({ result: 'succeeded' })
+    const [entry] = await listAllEntries(billing)
+    expect(entry).toMatchObject({ state: 'succeeded' })
+    expect(entry?.attempts[0]).toMatchObject({ result: 'succeeded' })
   })
 
-  test("another client sends once a crashed holder's lease ends", async () => {
+  test('sends the request after the lease of a crashed client expires', async () => {
     const { billing, anotherClient, fakeApi } = setUp({
-      client: { fetch: () => new Promise<never>(() => {}), retry: { attemptTimeoutMs: 600_000, deadlineMs: 1000 } },
+      client: {
+        fetch: () => new Promise<never>(() => {}),
+        retry: { attemptTimeoutMs: 10 * MINUTE_MS, deadlineMs: 1000 },
+      },
     })
     void billing.charge(coffee, order)
-
     await advanceTime(2000)
-    const next = anotherClient({ fetch: fakeApi.fetch, retry: { deadlineMs: 2_000_000 } })
-    expect(await settled(next.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
+
+    const longerThanLeaseMs = 2_000_000
+    const next = anotherClient({ fetch: fakeApi.fetch, retry: { deadlineMs: longerThanLeaseMs } })
+    const outcome = await settled(next.charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('a client closed between attempts releases its lease', async () => {
+  test('does not wait for the lease of a client that was closed between attempts', async () => {
     const { billing, anotherClient } = setUp({
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '5' } })] },
     })
-    const asked = billing.charge(coffee, order)
-
+    const charging = billing.charge(coffee, order)
     await advanceTime(100)
-    await settled(billing.close())
-    expect(await settled(asked)).toMatchObject({ status: 'unknown', delivery: 'continues' })
 
-    const began = performance.now()
-    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(performance.now() - began).toBeLessThan(10_000)
+    await settled(billing.close())
+
+    expect(await settled(charging)).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
+    const startedAtMs = performance.now()
+    const outcome = await settled(anotherClient().charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded' })
+    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(MAX_HANDOVER_MS)
   })
 
-  test('a caller that gives up between attempts releases the lease', async () => {
+  test('does not wait for the lease of a call that was aborted between attempts', async () => {
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '5' } })] },
     })
     const controller = new AbortController()
-    const asked = billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
-
+    const charging = billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
     await advanceTime(100)
     controller.abort()
-    await asked
-    await advanceTime(1000)
-    const began = performance.now()
-    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(performance.now() - began).toBeLessThan(10_000)
+    await charging
+    await advanceTime(SECOND_MS)
+
+    const startedAtMs = performance.now()
+    const outcome = await settled(anotherClient().charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded' })
+    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(MAX_HANDOVER_MS)
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
 
-describe('two accounts on one journal', () => {
+describe('a journal shared by several accounts or endpoints', () => {
   test("does not send one account's entries with another account's credentials", async () => {
     const { billing, anotherClient, fakeApi } = setUp({
       client: { scope: 'account_a/live', credentials: { authorization: 'Bearer a' } },
     })
+    await addPendingCharges(billing, 1)
+    const accountB = anotherClient({ scope: 'account_b/live', credentials: { authorization: 'Bearer b' } })
 
-    await leavePending(billing, 1)
-    const asB = anotherClient({ scope: 'account_b/live', credentials: { authorization: 'Bearer b' } })
-    expect(await settled(asB.resume())).toMatchObject({
+    const summary = await settled(accountB.resume())
+
+    expect(summary).toMatchObject({
       total: 0,
-      elsewhere: [{ endpoint: 'https://billing.test/', scope: 'account_a/live', count: 1 }],
+      elsewhere: [{ endpoint: BASE_URL, scope: 'account_a/live', count: 1 }],
     })
 
-    const stop = asB.start()
-    await advanceTime(600_000)
+    const stop = accountB.start()
+    await advanceTime(10 * MINUTE_MS)
     stop()
-    expect(fakeApi.ledger.requests).toHaveLength(0)
-    expect(await listAllEntries(asB)).toEqual([])
-    expect(await asB.find({ kind: 'charge', ...order })).toBeUndefined()
 
-    const [mine] = await listAllEntries(billing)
-    expect(await asB.find({ key: mine!.key })).toBeUndefined()
-    await expect(asB.cancel({ key: mine!.key })).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
-    expect(
-      await settled(anotherClient({ scope: 'account_a/live', credentials: { authorization: 'Bearer a' } }).resume()),
-    ).toMatchObject({
-      succeeded: 1,
-    })
-    expect(new Set(fakeApi.ledger.requests.map((request) => request.account)).size).toBe(1)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
+    expect(await listAllEntries(accountB)).toEqual([])
+    expect(await accountB.find(orderRef)).toBeUndefined()
+
+    const [entryOfA] = await listAllEntries(billing)
+    expect(await accountB.find({ key: entryOfA!.key })).toBeUndefined()
+    await expect(accountB.cancel({ key: entryOfA!.key })).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
+
+    const accountA = anotherClient({ scope: 'account_a/live', credentials: { authorization: 'Bearer a' } })
+    const ownSummary = await settled(accountA.resume())
+
+    expect(ownSummary).toMatchObject({ succeeded: 1 })
+    expect(new Set(fakeApi.ledger.requests.map((request) => request.account)).size, 'accounts billed').toBe(1)
   })
 
   test('keeps equal operation IDs apart across accounts, and across test and live mode', async () => {
     const { anotherClient, fakeApi } = setUp()
-    const outcomes = []
+    const chargeIn = (scope: string, amount: number) =>
+      settled(anotherClient({ scope }).charge({ ...coffee, amount }, order))
 
-    for (const scope of ['account_a/live', 'account_b/live', 'account_a/test']) {
-      outcomes.push(await settled(anotherClient({ scope }).charge({ ...coffee, amount: 100 + outcomes.length }, order)))
-    }
-    expect(outcomes.map((outcome) => outcome.status)).toEqual(['succeeded', 'succeeded', 'succeeded'])
-    expect(new Set(outcomes.map((outcome) => outcome.key)).size).toBe(3)
+    const original = await chargeIn('account_a/live', 100)
+    const otherAccount = await chargeIn('account_b/live', 101)
+    const testMode = await chargeIn('account_a/test', 102)
+
+    expect(original.status).toBe('succeeded')
+    expect(otherAccount.status).toBe('succeeded')
+    expect(testMode.status).toBe('succeeded')
+    expect(new Set([original.key, otherAccount.key, testMode.key]).size, 'distinct keys').toBe(3)
     expect(fakeApi.ledger.effects).toHaveLength(3)
   })
 
-  test("holds an entry if the credentials belong to another account than the client's scope", async () => {
+  test("defers a charge while the credentials belong to another account than the client's scope", async () => {
     let scope = SCOPE
     const { billing, fakeApi } = setUp({
       client: { credentials: () => ({ scope, headers: { authorization: `Bearer ${scope}` } }) },
@@ -318,56 +396,66 @@ describe('two accounts on one journal', () => {
     })
     scope = 'account_b/live'
 
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'other-login' })
+    const withWrongAccount = await settled(billing.charge(coffee, order))
+
+    expect(withWrongAccount).toMatchObject({ status: 'deferred', reason: 'other-login' })
 
     const stop = billing.start()
-    await advanceTime(600_000)
+    await advanceTime(10 * MINUTE_MS)
     stop()
+
     expect(fakeApi.ledger.requests).toHaveLength(0)
 
     scope = SCOPE
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+    const withRightAccount = await settled(billing.charge(coffee, order))
+
+    expect(withRightAccount).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('a client with another base URL sends none of the entries, and the same operation ID conflicts', async () => {
+  test('sends no entry to another base URL, and throws a conflict for the same operation ID there', async () => {
     const { billing, anotherClient, fakeApi } = setUp()
-
-    await leavePending(billing, 1)
+    await addPendingCharges(billing, 1)
     const moved = anotherClient({ baseUrl: 'https://elsewhere.test' })
-    expect(await settled(moved.resume())).toMatchObject({
+
+    const summary = await settled(moved.resume())
+
+    expect(summary).toMatchObject({
       total: 0,
-      elsewhere: [{ endpoint: 'https://billing.test/', scope: SCOPE, count: 1 }],
+      elsewhere: [{ endpoint: BASE_URL, scope: SCOPE, count: 1 }],
     })
 
     const error: unknown = await settled(moved.charge(coffee, order)).catch((thrown: unknown) => thrown)
+
     expect(error).toBeInstanceOf(OperationConflictError)
     expect(error).toMatchObject({ fields: ['endpoint'] })
     expect(fakeApi.ledger.requests).toHaveLength(0)
-    expect(await moved.find({ kind: 'charge', ...order })).toBeUndefined()
+    expect(await moved.find(orderRef)).toBeUndefined()
   })
 
   test('sends waiting entries with their old keys after a wrong URL is corrected as the error suggests', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
     const wrong = anotherClient({ baseUrl: 'https://old.test', retry: { maxAttempts: 1 } })
-
     expect(await settled(wrong.charge(coffee, order))).toMatchObject({ status: 'unknown' })
 
     const error: unknown = await settled(billing.charge(coffee, order)).catch((thrown: unknown) => thrown)
     const [, endpoint] = /endpoint: '([^']+)'/.exec(String(error)) ?? []
-    expect(await settled(anotherClient({ endpoint }).charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+    const outcome = await settled(anotherClient({ endpoint }).charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.requests).toHaveLength(2)
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('an endpoint with an ID keeps its entries when its URL changes', async () => {
+  test('keeps the entries of an endpoint with an ID when its URL changes', async () => {
     const { anotherClient, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
-    const before = anotherClient({ endpoint: 'billing-eu', retry: { maxAttempts: 1 } })
+    const atOldUrl = anotherClient({ endpoint: 'billing-eu', retry: { maxAttempts: 1 } })
+    expect(await settled(atOldUrl.charge(coffee, order))).toMatchObject({ status: 'unknown' })
 
-    expect(await settled(before.charge(coffee, order))).toMatchObject({ status: 'unknown' })
+    const atNewUrl = anotherClient({ endpoint: 'billing-eu', baseUrl: 'https://new.test' })
+    const summary = await settled(atNewUrl.resume())
 
-    const after = anotherClient({ endpoint: 'billing-eu', baseUrl: 'https://new.test' })
-    expect(await settled(after.resume())).toMatchObject({ succeeded: 1, elsewhere: [] })
+    expect(summary).toMatchObject({ succeeded: 1, elsewhere: [] })
     expect(fakeApi.ledger.requests).toHaveLength(2)
     expectIdenticalRequests(fakeApi)
     expect(fakeApi.ledger.effects).toHaveLength(1)
@@ -376,40 +464,46 @@ describe('two accounts on one journal', () => {
   test('allows the same operation ID on two endpoints only if both have IDs', async () => {
     const { anotherClient, fakeApi } = setUp()
 
-    expect(await settled(anotherClient({ endpoint: 'one' }).charge(coffee, order))).toMatchObject({
-      status: 'succeeded',
-    })
-    expect(await settled(anotherClient({ endpoint: 'two' }).charge(coffee, order))).toMatchObject({
-      status: 'succeeded',
-    })
-    await expect(settled(anotherClient().charge(coffee, order))).rejects.toMatchObject({ fields: ['endpoint'] })
+    const first = await settled(anotherClient({ endpoint: 'one' }).charge(coffee, order))
+
+    expect(first).toMatchObject({ status: 'succeeded' })
+
+    const second = await settled(anotherClient({ endpoint: 'two' }).charge(coffee, order))
+
+    expect(second).toMatchObject({ status: 'succeeded' })
+
+    const withoutEndpointId = settled(anotherClient().charge(coffee, order))
+
+    await expect(withoutEndpointId).rejects.toMatchObject({ fields: ['endpoint'] })
     expect(fakeApi.ledger.requests).toHaveLength(2)
   })
 
-  test('start() reports entries of other scopes and endpoints without naming them', async () => {
+  test('reports the entries of other scopes and endpoints on start(), without naming them', async () => {
     const { billing, anotherClient } = setUp()
-
-    await leavePending(billing, 2)
+    await addPendingCharges(billing, 2)
     const events: unknown[] = []
-    const other = anotherClient({ scope: 'other/live' })
-    const third = anotherClient({ baseUrl: 'https://elsewhere.test' })
-    for (const client of [other, third]) client.subscribe((event) => events.push(event))
-    const stops = [other.start(), third.start()]
+    const otherScope = anotherClient({ scope: 'other/live' })
+    const otherEndpoint = anotherClient({ baseUrl: 'https://elsewhere.test' })
+    for (const client of [otherScope, otherEndpoint]) client.subscribe((event) => events.push(event))
+
+    const stops = [otherScope.start(), otherEndpoint.start()]
     await advanceTime(100)
     for (const stop of stops) stop()
+
     expect(events).toContainEqual(expect.objectContaining({ type: 'left-alone', why: 'other-scope', count: 2 }))
     expect(events).toContainEqual(expect.objectContaining({ type: 'left-alone', why: 'other-endpoint', count: 2 }))
     expect(JSON.stringify(events)).not.toContain(SCOPE)
   })
 })
 
-test('two clients that start the same operation at once share one entry and key, and charge once', async () => {
+test('ten clients that start the same operation at once share one entry and key, and charge once', async () => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 50 } })
   const clients = [billing, ...Array.from({ length: 9 }, () => anotherClient())]
 
   const outcomes = await settled(Promise.all(clients.map((client) => client.charge(coffee, order))))
-  expect(outcomes.every((outcome) => outcome.status === 'succeeded')).toBe(true)
-  expect(new Set(outcomes.map((outcome) => outcome.key)).size).toBe(1)
+
+  for (const outcome of outcomes) expect(outcome.status).toBe('succeeded')
+  expect(new Set(outcomes.map((outcome) => outcome.key)).size, 'distinct keys').toBe(1)
   expect(fakeApi.ledger.requests).toHaveLength(1)
   expect(await listAllEntries(billing)).toHaveLength(1)
 
@@ -419,13 +513,15 @@ test('two clients that start the same operation at once share one entry and key,
 
 test("a caller still waiting for credentials at its deadline gets another client's result", async () => {
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
-
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred' })
 
-  const held = anotherClient({ credentials: () => new Promise(() => {}) })
-  const waiting = held.charge(coffee, { ...order, deadlineMs: 5000 })
-  await advanceTime(1000)
-  expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+  const withoutCredentials = anotherClient({ credentials: () => new Promise(() => {}) })
+  const waiting = withoutCredentials.charge(coffee, { ...order, deadlineMs: 5000 })
+  await advanceTime(SECOND_MS)
+
+  const otherOutcome = await settled(anotherClient().charge(coffee, order))
+
+  expect(otherOutcome).toMatchObject({ status: 'succeeded' })
   // Not `deferred`, which would promise that nothing was charged.
   expect(await settled(waiting)).toMatchObject({ status: 'succeeded', source: 'journal' })
   expect(fakeApi.ledger.effects).toHaveLength(1)

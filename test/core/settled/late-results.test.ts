@@ -21,16 +21,23 @@ import { signedOut, withoutHandler } from './shop.ts'
 virtualTime()
 
 const DAY_MS = 86_400_000
-const shipped = ['order-1 succeeded']
 
-describe('the order ships once', () => {
-  test('before the call returns, if nothing goes wrong', async () => {
+// `shop.begun` lists the handler runs that have started, and `shop.handled` those that finished without an error.
+const orderSucceeded = 'order-1 succeeded'
+
+describe('the handler of a successful charge', () => {
+  test('runs before the call returns, and not again for a repeated call', async () => {
     const { billing, shop, journal } = setUpShop()
     billing.start()
-    await settled(billing.charge(coffee, order).then(() => expect(shop.handled).toEqual(shipped)))
+
+    const handledOnReturn = await settled(billing.charge(coffee, order).then(() => [...shop.handled]))
+
+    expect(handledOnReturn).toEqual([orderSucceeded])
+
     await settled(billing.charge(coffee, order))
     await advanceTime(60 * MINUTE_MS)
-    expect(shop.begun).toEqual(shipped)
+
+    expect(shop.begun).toEqual([orderSucceeded])
     expect(await listAlerts(journal)).toEqual([])
   })
 
@@ -38,61 +45,77 @@ describe('the order ships once', () => {
     ['an outage that outlasts the call', status(503, { times: 7 })],
     ['a 429', status(429, { times: 1 })],
     ['an expired API key', status(401, { times: 2 })],
-  ])('after %s', async (_, fault) => {
+  ])('runs once when the charge succeeds in the background after %s', async (_, fault) => {
     const { billing, shop, fakeApi } = setUpShop({ fakeApi: { faults: [fault] } })
     billing.start()
-    expect((await settled(billing.charge(coffee, order))).status).not.toBe('succeeded')
+
+    const outcome = await settled(billing.charge(coffee, order))
+
+    expect(outcome.status).not.toBe('succeeded')
     expect(shop.begun).toEqual([])
+
     await advanceTime(30 * MINUTE_MS)
-    expect(shop.begun).toEqual(shipped)
+
+    expect(shop.begun).toEqual([orderSucceeded])
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test.each<[string, CrashPoint, number]>([
-    ['in flight', { at: 'fetch', call: 1, side: 'after' }, 1],
-    ['before the receipt is stored', { at: 'replace', call: 1, side: 'before' }, 1],
-    ['just after the receipt is stored', { at: 'replace', call: 1, side: 'after' }, 1],
-    ['before "done" is stored', { at: 'replace', call: 2, side: 'before' }, 2],
-    ['after "done" is stored', { at: 'replace', call: 2, side: 'after' }, 1],
-  ])('after a crash %s', async (_, point, runs) => {
+  test.each<[string, CrashPoint, { runs: number }]>([
+    ['with the request in flight', { at: 'fetch', call: 1, side: 'after' }, { runs: 1 }],
+    ['before the receipt is stored', { at: 'replace', call: 1, side: 'before' }, { runs: 1 }],
+    ['just after the receipt is stored', { at: 'replace', call: 1, side: 'after' }, { runs: 1 }],
+    // The handler has run, but the next process cannot know that. This is why handlers must be idempotent.
+    ['before its run is recorded', { at: 'replace', call: 2, side: 'before' }, { runs: 2 }],
+    ['after its run is recorded', { at: 'replace', call: 2, side: 'after' }, { runs: 1 }],
+  ])('runs despite a crash %s', async (_, crashPoint, { runs }) => {
     const world = setUpShop()
     const { billing, shop, fakeApi } = world
-    const dying = startCrashableClient(world, { onSettled: shop.onSettled }, point)
-    void dying.billing.charge(coffee, order).catch(() => {})
+    const crashing = startCrashableClient(world, { onSettled: shop.onSettled }, crashPoint)
 
+    void crashing.billing.charge(coffee, order).catch(() => {})
     await advanceTime(0)
-    expect(dying.isDead()).toBe(true)
+
+    expect(crashing.isDead()).toBe(true)
 
     billing.start()
     await advanceTime(10 * MINUTE_MS)
-    expect(shop.handled).toEqual(Array(runs).fill(shipped[0]))
+
+    expect(shop.handled).toEqual(Array(runs).fill(orderSucceeded))
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('after her own database was away when the receipt came', async () => {
+  test('runs again after it throws, without a second request', async () => {
+    const handlerRetryWaitMs = 3000
     const { billing, shop, fakeApi } = setUpShop()
     billing.start()
     shop.work = fail
 
-    expect((await settled(billing.charge(coffee, order))).status).toBe('succeeded')
+    const outcome = await settled(billing.charge(coffee, order))
+
+    expect(outcome.status).toBe('succeeded')
 
     shop.work = () => {}
-    await advanceTime(3000)
-    expect(shop.handled).toEqual(shipped)
+    await advanceTime(handlerRetryWaitMs)
+
+    expect(shop.handled).toEqual([orderSucceeded])
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
-  test('within a minute after a process without the handler has settled it', async () => {
+  test('runs within a minute after a process without the handler has settled the charge', async () => {
     const { billing, shop, leaveDue } = setUpShop({ client: signedOut })
     billing.start()
     await advanceTime(1000)
+
     await leaveDue('order-1', { credentials: {} })
+
     expect(shop.begun).toEqual([])
+
     await advanceTime(MINUTE_MS)
-    expect(shop.begun).toEqual(shipped)
+
+    expect(shop.begun).toEqual([orderSucceeded])
   })
 
-  test('after the journal failed to store the receipt that the caller got', async () => {
+  test('waits until the journal has stored the receipt, even if the caller already has it', async () => {
     let isFailing = true
     const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
       if (method === 'replace' && isFailing) throw createJournalError()
@@ -100,36 +123,43 @@ describe('the order ships once', () => {
     })
     const { billing, shop } = setUpShop({ journal })
 
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', durable: false })
+    const outcome = await settled(billing.charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded', durable: false })
     expect(shop.begun).toEqual([])
 
     isFailing = false
-    expect(await settled(billing.resume())).toMatchObject({ succeeded: 1, handlersDue: 0 })
-    expect(shop.begun).toEqual(shipped)
+    const summary = await settled(billing.resume())
+
+    expect(summary).toMatchObject({ succeeded: 1, handlersDue: 0 })
+    expect(shop.begun).toEqual([orderSucceeded])
   })
 })
 
-describe('what a handler gets', () => {
-  test('the same outcome and request, whether it is prompt or late, and no secret', async () => {
+describe('a handler', () => {
+  test('gets the same outcome and request on its first run and on a retry, without secrets', async () => {
     const { billing, shop, fakeApi } = setUpShop()
     fakeApi.faults.add(wrongReceipt({ fields: { client_secret: 'pi_secret' } }))
     shop.work = fail
 
     const returned = await settled(billing.charge(coffee, order))
     await settled(billing.resume())
-    const [prompt, late] = shop.calls
-    expect(prompt).toEqual(late)
-    expect(prompt).toEqual([
+
+    const [firstRun, secondRun] = shop.calls
+    expect(firstRun).toEqual(secondRun)
+    expect(firstRun).toEqual([
       await billing.find(orderRef),
       { scope: SCOPE, subject: null, request: { method: 'POST', path: 'v1/charges', body: coffee } },
     ])
     expect(JSON.stringify(returned)).toContain('pi_secret')
-    expect(JSON.stringify(prompt)).not.toContain('pi_secret')
+    expect(JSON.stringify(firstRun)).not.toContain('pi_secret')
   })
 
-  test('typed outcomes, and those of a custom write without a JSON body', async () => {
+  test('gets typed outcomes, and no request body for a custom write that is not JSON', async () => {
     const { fakeApi } = setUpShop()
-    const got: unknown[] = []
+    const startingCredits = 1_000_000
+    const creditsUsed = 4
+    const received: unknown[] = []
     const encode = () => ({ path: 'v1/usage', body: 'meter=pages', contentType: 'text/plain' })
     const note = jsonWrite<{ till: string }>({ kind: 'note', path: 'v1/usage', subject: 'till', encode })
     const billing = createBillingClient({
@@ -141,28 +171,29 @@ describe('what a handler gets', () => {
       onSettled: {
         credits(outcome) {
           expectTypeOf(outcome.status).toEqualTypeOf<'succeeded' | 'rejected' | 'canceled'>()
-          if (outcome.status === 'succeeded') got.push(outcome.receipt.balance)
+          if (outcome.status === 'succeeded') received.push({ balance: outcome.receipt.balance })
         },
-        note: (outcome, write) => got.push(outcome.status, write),
+        note: (outcome, write) => received.push({ status: outcome.status, write }),
       },
     })
 
-    await settled(billing.consumeCredits({ amount: 4 }, order))
+    await settled(billing.consumeCredits({ amount: creditsUsed }, order))
     await settled(billing.write(note, { till: 'front' }, order))
     await settled(billing.charge(coffee, order))
+
     const write = { scope: SCOPE, subject: 'front', request: { method: 'POST', path: 'v1/usage' } }
-    expect(got).toStrictEqual([999_996, 'rejected', write])
+    expect(received).toStrictEqual([{ balance: startingCredits - creditsUsed }, { status: 'rejected', write }])
   })
 
   test.each([
     [{ charges: () => {} }, /onSettled\.charges is not a kind of write\. Use charge, usage, credits/],
     [{ charge: 'ship' }, /onSettled\.charge must be a function/],
     [() => {}, /onSettled must be an object/],
-  ])('the client rejects %o', (onSettled, message) => {
+  ])('is validated when the client is created, which throws for %o', (onSettled, message) => {
     expect(() => setUpShop({ client: { onSettled: onSettled as never } })).toThrow(message)
   })
 
-  test('a method of a class is called on its object', async () => {
+  test('keeps its `this` if it is a method of a class', async () => {
     class Shipping {
       readonly #parcels: string[]
       constructor(parcels: string[]) {
@@ -176,31 +207,39 @@ describe('what a handler gets', () => {
     const { billing } = setUpShop({ client: { onSettled: new Shipping(parcels) } })
 
     await settled(billing.charge(coffee, order))
+
     expect(parcels).toEqual(['order-1'])
   })
 })
 
-describe('which outcomes are handled', () => {
-  test('a cancellation, and the success after it is reopened', async () => {
+describe('onSettled', () => {
+  test('gets a cancellation, and then the success of the reopened charge', async () => {
     const { billing, anotherClient, shop } = setUpShop()
     await settled(anotherClient(signedOut).charge(coffee, order))
-    await settled(billing.cancel(orderRef).then(() => expect(shop.handled).toEqual(['order-1 canceled'])))
+
+    const handledOnReturn = await settled(billing.cancel(orderRef).then(() => [...shop.handled]))
+
+    expect(handledOnReturn).toEqual(['order-1 canceled'])
+
     await settled(anotherClient(withoutHandler).charge(coffee, { ...order, reopen: true }))
     await settled(billing.resume())
-    expect(shop.begun).toEqual(['order-1 canceled', ...shipped])
+
+    expect(shop.begun).toEqual(['order-1 canceled', orderSucceeded])
   })
 
-  test('an expiry, and the success of a retry by a process without the handler', async () => {
+  test('gets an expiry, and then the success of a retry by a process without the handler', async () => {
     const { billing, anotherClient, shop } = setUpShop({ client: signedOut })
     await settled(billing.charge(coffee, order))
     await advanceTime(120 * MINUTE_MS)
     await settled(billing.resume())
+
     await settled(retryOperation(anotherClient({ ...withoutHandler, credentials: {} }), orderRef, byAda))
     await settled(billing.resume())
-    expect(shop.begun).toEqual(['order-1 canceled', ...shipped])
+
+    expect(shop.begun).toEqual(['order-1 canceled', orderSucceeded])
   })
 
-  test('nothing while a write is accepted or unknown, and then what evidence says', async () => {
+  test('does not run for an accepted or unknown write until evidence settles it', async () => {
     const { billing, shop, fakeApi } = setUpShop()
     billing.start()
 
@@ -208,127 +247,151 @@ describe('which outcomes are handled', () => {
     fakeApi.faults.add(wrongReceipt({ fields: { amount: 1 } }))
     await settled(billing.charge(coffee, { operationId: 'order-2' }))
     await advanceTime(10 * MINUTE_MS)
+
     expect(shop.begun).toEqual([])
 
     shop.work = () => new Promise((resolve) => setTimeout(resolve, 1000))
     await settled(recordEvidence(billing, orderRef, { source: 'webhook', found: 'not-applied' }))
+
     expect(shop.handled).toEqual(['order-1 rejected'])
 
     await settled(reconcile(billing, (entry) => ({ found: 'applied', receipt: { id: entry.key } })))
+
     expect(shop.handled).toEqual(['order-1 rejected', 'order-2 succeeded'])
   })
 
-  test('nothing while it is contradicted, and then the decision', async () => {
+  test('does not run for a contradicted result until a person decides it', async () => {
     const { billing, anotherClient, shop, journal, leaveDue } = setUpShop()
     await leaveDue('order-1')
+
     await settled(recordEvidence(billing, orderRef, { source: 'webhook', found: 'not-applied' }))
-    expect(await settled(billing.resume())).toMatchObject({ handlersDue: 0 })
+    const summary = await settled(billing.resume())
+
+    expect(summary).toMatchObject({ handlersDue: 0 })
     expect(await listAlerts(journal, 0)).toEqual(['contradicted'])
+
     await settled(recordEvidence(anotherClient(), orderRef, { source: 'decision', ...byAda, found: 'not-applied' }))
+
     expect(shop.begun).toEqual(['order-1 rejected'])
   })
 
-  test('a decision that overturns a handled success', async () => {
+  test('runs again if a decision overturns a success that it has handled', async () => {
     const { billing, anotherClient, shop } = setUpShop()
     const support = anotherClient(withoutHandler)
     await settled(billing.charge(coffee, order))
+
     await settled(recordEvidence(support, orderRef, { source: 'webhook', found: 'not-applied' }))
     await settled(recordEvidence(support, orderRef, { source: 'decision', ...byAda, found: 'not-applied' }))
     await settled(billing.resume())
-    expect(shop.begun).toEqual([...shipped, 'order-1 rejected'])
+
+    expect(shop.begun).toEqual([orderSucceeded, 'order-1 rejected'])
   })
 
-  test('a rejection, and the success of the next revision', async () => {
+  test('gets a rejection, and then the success of the next revision', async () => {
     const { billing, shop } = setUpShop()
+
     await settled(billing.charge(declined, order))
     await settled(billing.charge(coffee, { ...order, revision: 2 }))
-    expect(shop.handled).toEqual(['order-1 rejected', ...shipped])
+
+    expect(shop.handled).toEqual(['order-1 rejected', orderSucceeded])
   })
 
   test.each(['call', 'retry'])(
-    'no rejection that a %s without the handler has replaced, but the next revision',
-    async (by) => {
+    'skips a rejection that a %s without the handler has replaced, and gets the next revision',
+    async (replacedBy) => {
       const { billing, anotherClient, shop, fakeApi, journal } = setUpShop({ client: { operationIds: 'local' } })
       fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'bad_deploy' } } }))
       shop.work = fail
-
       await settled(billing.charge(coffee, order))
+
       const support = anotherClient(withoutHandler)
       await advanceTime(5 * MINUTE_MS)
       await settled(
-        by === 'call' ? support.charge(coffee, { ...order, revision: 2 }) : retryRejected(support, orderRef),
+        replacedBy === 'call' ? support.charge(coffee, { ...order, revision: 2 }) : retryRejected(support, orderRef),
       )
+
       shop.work = () => {}
-      expect(await settled(billing.resume())).toMatchObject({ handlersDue: 0 })
-      expect(shop.handled).toEqual(shipped)
+      const summary = await settled(billing.resume())
+
+      expect(summary).toMatchObject({ handlersDue: 0 })
+      expect(shop.handled).toEqual([orderSucceeded])
       expect((await journal.listUnhandled?.({}, 10))?.entries).toEqual([])
     },
   )
 
-  test('no cancellation while another revision may have worked', async () => {
+  test('does not get a cancellation while another revision may have succeeded', async () => {
     const { billing, anotherClient, shop, fakeApi, journal } = setUpShop()
-    // With such a server, a second card may be tried while the first is open.
+    // This server deduplicates by operation ID, so a second card may be tried while the first is open.
     const dialect = { ...standard(), takesByName: true }
     fakeApi.faults.add(loseResponse({ times: 1 }))
-
     await settled(anotherClient({ dialect, retry: { maxAttempts: 1 } }).charge(coffee, order))
-    const page = anotherClient({ dialect, ...signedOut })
-    await settled(page.charge({ ...coffee, paymentMethod: 'pm_other' }, order))
-    await settled(page.cancel({ ...orderRef, revision: 2 }))
+
+    const signedOutClient = anotherClient({ dialect, ...signedOut })
+    await settled(signedOutClient.charge({ ...coffee, paymentMethod: 'pm_other' }, order))
+    await settled(signedOutClient.cancel({ ...orderRef, revision: 2 }))
     await advanceTime(40 * MINUTE_MS)
+
     expect(await billing.find(orderRef)).toMatchObject({ status: 'unknown' })
     expect(await listAlerts(journal)).not.toContain('callback-due')
-    expect(await settled(page.resume())).toMatchObject({ handlersDue: 0 })
+    expect(await settled(signedOutClient.resume())).toMatchObject({ handlersDue: 0 })
     expect(shop.begun).toEqual([])
 
     const evidence = { source: 'webhook', found: 'applied', receipt: { id: 'ch_1' } } as const
-    await settled(recordEvidence(page, { ...orderRef, revision: 1 }, evidence))
-    await settled(page.resume())
-    expect(shop.begun).toEqual(shipped)
+    await settled(recordEvidence(signedOutClient, { ...orderRef, revision: 1 }, evidence))
+    await settled(signedOutClient.resume())
+
+    expect(shop.begun).toEqual([orderSucceeded])
   })
 
-  test('adding a handler replays no history, and reaches the writes that are still open', async () => {
+  test('gets the writes that were still open when it was added, but no earlier outcomes', async () => {
     const { billing, anotherClient, shop } = setUpShop()
-    const [old, oldOffline] = [anotherClient(withoutHandler), anotherClient({ ...withoutHandler, ...signedOut })]
+    const oldClient = anotherClient(withoutHandler)
+    const oldSignedOutClient = anotherClient({ ...withoutHandler, ...signedOut })
+    await settled(oldClient.charge(coffee, { operationId: 'paid' }))
+    await settled(oldClient.charge(declined, { operationId: 'declined' }))
+    await settled(oldSignedOutClient.charge(coffee, order))
 
-    await settled(old.charge(coffee, { operationId: 'paid' }))
-    await settled(old.charge(declined, { operationId: 'declined' }))
-    await settled(oldOffline.charge(coffee, order))
     await settled(billing.charge(coffee, { operationId: 'paid' }))
     const confirmation = { source: 'webhook', found: 'not-applied' } as const
     await settled(recordEvidence(billing, { kind: 'charge', operationId: 'declined' }, confirmation))
     await settled(billing.resume())
-    expect(shop.begun).toEqual(shipped)
+
+    expect(shop.begun).toEqual([orderSucceeded])
   })
 
-  test('only by a client of the same scope and endpoint', async () => {
+  test('does not run for a write of another scope, endpoint or kind', async () => {
     const { anotherClient, shop, leaveDue } = setUpShop({ client: { endpoint: 'api' } })
     await leaveDue('order-1')
+
     anotherClient({ scope: 'org_7/test' }).start()
     anotherClient({ endpoint: 'other-api' }).start()
-    expect(await settled(anotherClient({ onSettled: { usage: hang } }).resume())).toMatchObject({ handlersDue: 0 })
+    const summary = await settled(anotherClient({ onSettled: { usage: hang } }).resume())
+
+    expect(summary).toMatchObject({ handlersDue: 0 })
+
     await advanceTime(5 * MINUTE_MS)
     expect(shop.begun).toEqual([])
   })
 
-  test("a meter's batch once, also if a process without the handler sends it", async () => {
+  test("gets a meter's batch once, even if a process without the handler sends it", async () => {
     const { billing, anotherClient, shop } = setUpShop()
     const exports = meter(billing, 'exports')
-
     await settled(exports.add(2))
     await settled(exports.add(3))
     await settled(billing.close())
+
     await settled(anotherClient(withoutHandler).resume())
     await settled(anotherClient().resume())
+
     expect(shop.calls).toMatchObject([
       [{ status: 'succeeded' }, { subject: 'exports', request: { body: { quantity: 5 } } }],
     ])
   })
 
-  test('not the placeholder of a failed add()', async () => {
-    let failures = 1
+  test('does not run for the canceled entry that a failed add() leaves behind', async () => {
+    let failuresLeft = 1
     const journal = interceptJournal(memoryJournal(), async ({ method }, run) => {
-      if (method === 'insert' && failures-- > 0) throw createJournalError()
+      if (method === 'insert' && failuresLeft-- > 0) throw createJournalError()
       return await run()
     })
     const { billing, shop } = setUpShop({ journal })
@@ -337,22 +400,29 @@ describe('which outcomes are handled', () => {
     expect(await listAllEntries(billing)).toMatchObject([{ state: 'canceled' }])
 
     await settled(billing.resume())
+
     expect(shop.begun).toEqual([])
   })
 
-  test('prune keeps a due entry whole, even after its alert was acknowledged', async () => {
+  test('still gets the request body after prune(), even if its alert was acknowledged', async () => {
     const { billing, shop, journal } = setUpShop()
     shop.work = fail
-
     await settled(billing.recordUsage({ meter: 'exports', quantity: 3 }, order))
     await advanceTime(50 * DAY_MS)
     const [alert] = await findAlerts(journal)
     if (alert && 'key' in alert) await acknowledgeAlert(journal, alert, byAda)
-    expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 0 })
+
+    const prunedWhileDue = await settled(prune(billing))
+
+    expect(prunedWhileDue).toEqual({ bodies: 0, operations: 0 })
 
     shop.work = () => {}
     await settled(billing.resume())
+
     expect(shop.calls.at(-1)?.[1].request.body).toMatchObject({ quantity: 3 })
-    expect(await settled(prune(billing))).toEqual({ bodies: 0, operations: 1 })
+
+    const prunedAfterHandling = await settled(prune(billing))
+
+    expect(prunedAfterHandling).toEqual({ bodies: 0, operations: 1 })
   })
 })
