@@ -8,38 +8,48 @@ import { setUp, settled, virtualTime } from '../../support/world.ts'
 virtualTime()
 
 const order = { operationId: 'order-1' }
+const PAGE_SIZE = 10
+
+/** The server responds to every request with a 200 and this JSON. It is a string so that no digits are rounded. */
+function setUpResponse(body: string) {
+  return setUp({ fakeApi: { faults: [status(200, { body, contentType: 'application/json' })] } })
+}
 
 test.each([
   [2000, 'JPY', '{"amount":2000,"currency":"JPY"}'],
   [1999, 'USD', '{"amount":1999,"currency":"USD"}'],
   [1500, 'KWD', '{"amount":1500,"currency":"KWD"}'],
   [1, 'clp', '{"amount":1,"currency":"clp"}'],
-])('sends %i %s unchanged', async (amount, currency, body) => {
+])('sends %i %s without converting the amount or the currency', async (amount, currency, expectedBody) => {
   const { billing, fakeApi } = setUp()
-  expect(await settled(billing.charge({ amount, currency }, order))).toMatchObject({
-    status: 'succeeded',
-    receipt: { amount, currency },
-  })
-  expect(fakeApi.ledger.requests[0]?.body).toBe(body)
+
+  const outcome = await settled(billing.charge({ amount, currency }, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', receipt: { amount, currency } })
+  expect(fakeApi.ledger.requests[0]?.body).toBe(expectedBody)
 })
 
-test('rejects an unknown currency unless anyCurrency is set', async () => {
-  const strict = setUp()
+test('rejects an unknown or malformed currency', async () => {
+  const { billing, fakeApi } = setUp()
 
   for (const currency of ['XQQ', 'usdt', 'Us', 'EURO', '', 'eU1', 'Usd']) {
-    const asked = strict.billing.charge({ amount: 1, currency }, order)
-    await expect(asked, currency).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'currency' })
+    const call = billing.charge({ amount: 1, currency }, order)
+    await expect(call, currency).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'currency' })
   }
-  expect(strict.fakeApi.ledger.requests).toHaveLength(0)
 
-  const free = setUp({ client: { anyCurrency: true } })
-  expect(await settled(free.billing.charge({ amount: 5, currency: 'xqq' }, order))).toMatchObject({
-    status: 'succeeded',
-  })
-  expect(free.fakeApi.ledger.requests[0]?.body).toBe('{"amount":5,"currency":"xqq"}')
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })
 
-const unusable: [string, unknown][] = [
+test('sends an unknown currency if anyCurrency is set', async () => {
+  const { billing, fakeApi } = setUp({ client: { anyCurrency: true } })
+
+  const outcome = await settled(billing.charge({ amount: 5, currency: 'xqq' }, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded' })
+  expect(fakeApi.ledger.requests[0]?.body).toBe('{"amount":5,"currency":"xqq"}')
+})
+
+const invalidAmounts: [label: string, value: unknown][] = [
   ['19.99', 19.99],
   ['80.605 * 100', 80.605 * 100],
   ['0.1 + 0.2', 0.1 + 0.2],
@@ -53,47 +63,52 @@ const unusable: [string, unknown][] = [
   ['2^53', 2 ** 53],
   ['2^53 + 2', 2 ** 53 + 2],
   ['100n', 100n],
-  ['nothing', undefined],
+  ['undefined', undefined],
   ['null', null],
   ['a Number object', Object(5)],
   ['an array', [5]],
   ['true', true],
 ]
 
-describe('invalid amounts', () => {
-  test.each(unusable)('rejects the amount %s before storing anything', async (_what, amount) => {
-    const { billing, fakeApi, journal } = setUp()
-    const calls = [
-      billing.charge({ amount, currency: 'eur' } as ChargeParams, order),
-      billing.charge({ amount, currency: 'eur' } as ChargeParams, { ...order, background: true }),
-      billing.consumeCredits({ amount } as CreditsParams, order),
-    ]
+// Unlike an amount, a quantity may be zero or a decimal string.
+const invalidQuantities = invalidAmounts.filter(([label]) => label !== '0' && label !== "'100'")
 
-    for (const call of calls) {
-      const error: unknown = await call.catch((thrown: unknown) => thrown)
-      expect(error).toBeInstanceOf(InvalidInputError)
-      expect(error).toMatchObject({ field: 'amount', sentByThisCall: false })
+describe('invalid amounts and quantities', () => {
+  test.each(invalidAmounts)('rejects the amount %s before storing anything', async (_label, amount) => {
+    const { billing, fakeApi, journal } = setUp()
+
+    const calls = {
+      charge: billing.charge({ amount, currency: 'eur' } as ChargeParams, order),
+      backgroundCharge: billing.charge({ amount, currency: 'eur' } as ChargeParams, { ...order, background: true }),
+      credits: billing.consumeCredits({ amount } as CreditsParams, order),
     }
-    expect((await journal.list({}, 10)).entries).toHaveLength(0)
+
+    for (const [name, call] of Object.entries(calls)) {
+      const error: unknown = await call.catch((thrown: unknown) => thrown)
+      expect(error, name).toBeInstanceOf(InvalidInputError)
+      expect(error, name).toMatchObject({ field: 'amount', sentByThisCall: false })
+    }
+    expect((await journal.list({}, PAGE_SIZE)).entries).toHaveLength(0)
     expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
-  test.each(unusable.filter(([what]) => what !== '0' && what !== "'100'"))(
-    'rejects the quantity %s before storing anything',
-    async (_what, quantity) => {
-      const { billing, fakeApi, journal } = setUp()
-      const asked = billing.recordUsage({ meter: 'm', quantity } as UsageParams, order)
-      await expect(asked).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'quantity' })
-      expect((await journal.list({}, 10)).entries).toHaveLength(0)
-      expect(fakeApi.ledger.requests).toHaveLength(0)
-    },
-  )
+  test.each(invalidQuantities)('rejects the quantity %s before storing anything', async (_label, quantity) => {
+    const { billing, fakeApi, journal } = setUp()
+
+    const call = billing.recordUsage({ meter: 'm', quantity } as UsageParams, order)
+
+    await expect(call).rejects.toMatchObject({ code: 'ERR_INVALID_INPUT', field: 'quantity' })
+    expect((await journal.list({}, PAGE_SIZE)).entries).toHaveLength(0)
+    expect(fakeApi.ledger.requests).toHaveLength(0)
+  })
 })
 
 test('sends the largest safe integer as an amount and as a quantity', async () => {
   const { billing, fakeApi } = setUp()
-  await settled(billing.charge({ amount: 9_007_199_254_740_991, currency: 'eur' }, order))
-  await settled(billing.recordUsage({ meter: 'm', quantity: 9_007_199_254_740_991 }, order))
+
+  await settled(billing.charge({ amount: Number.MAX_SAFE_INTEGER, currency: 'eur' }, order))
+  await settled(billing.recordUsage({ meter: 'm', quantity: Number.MAX_SAFE_INTEGER }, order))
+
   expect(fakeApi.ledger.requests.map((request) => request.body)).toEqual([
     '{"amount":9007199254740991,"currency":"eur"}',
     '{"meter":"m","quantity":9007199254740991}',
@@ -104,7 +119,10 @@ test.each(['9007199254740993', '123456789012345678901234567890', '0.25', '0.0000
   'sends the string quantity %s with all its digits',
   async (quantity) => {
     const { billing, fakeApi } = setUp()
-    expect(await settled(billing.recordUsage({ meter: 'm', quantity }, order))).toMatchObject({ status: 'succeeded' })
+
+    const outcome = await settled(billing.recordUsage({ meter: 'm', quantity }, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.requests[0]?.body).toBe(`{"meter":"m","quantity":"${quantity}"}`)
   },
 )
@@ -113,51 +131,59 @@ test.each(['', ' 1', '01', '1e3', '-1', '+1', '1.', '.5', '0x10', '1,5', '١'])(
   'rejects the malformed quantity %j',
   async (quantity) => {
     const { billing } = setUp()
-    await expect(billing.recordUsage({ meter: 'm', quantity }, order)).rejects.toMatchObject({ field: 'quantity' })
+
+    const call = billing.recordUsage({ meter: 'm', quantity }, order)
+
+    await expect(call).rejects.toMatchObject({ field: 'quantity' })
   },
 )
 
-test('keeps a 19-digit number from the response, also when read from the journal', async () => {
-  const reply = '{"id":"cr_1","amount":5,"balance":1234567890123456789,"other":9007199254740993,"e":1e400}'
-  const { billing, anotherClient } = setUp({
-    fakeApi: { faults: [status(200, { body: reply, contentType: 'application/json' })] },
-  })
+test('returns very large numbers in a receipt as exact strings, from the server and from the journal', async () => {
+  const body = '{"id":"cr_1","amount":5,"balance":1234567890123456789,"other":9007199254740993,"e":1e400}'
+  const { billing, anotherClient } = setUpResponse(body)
+
+  const fromServer = await settled(billing.consumeCredits({ amount: 5 }, order))
+  const fromJournal = await settled(anotherClient().consumeCredits({ amount: 5 }, order))
+
   const expected = {
     status: 'succeeded',
     receipt: { id: 'cr_1', balance: '1234567890123456789', reply: { other: '9007199254740993', e: '1e400' } },
   }
-
-  expect(await settled(billing.consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
-  expect(await settled(anotherClient().consumeCredits({ amount: 5 }, order))).toMatchObject(expected)
+  expect(fromServer).toMatchObject(expected)
+  expect(fromJournal).toMatchObject(expected)
 })
 
-test('detects a receipt amount that differs only above 2^53', async () => {
-  const reply = '{"id":"ch_1","amount":9007199254740993,"currency":"eur"}'
-  const { billing } = setUp({ fakeApi: { faults: [status(200, { body: reply, contentType: 'application/json' })] } })
-  expect(await settled(billing.charge({ amount: 9_007_199_254_740_991, currency: 'eur' }, order))).toMatchObject({
-    status: 'unknown',
-    reason: 'receipt-differs',
-  })
+test('reports unknown if the receipt has a different amount just above the largest safe integer', async () => {
+  const { billing } = setUpResponse('{"id":"ch_1","amount":9007199254740993,"currency":"eur"}')
+
+  const outcome = await settled(billing.charge({ amount: Number.MAX_SAFE_INTEGER, currency: 'eur' }, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', reason: 'receipt-differs' })
 })
 
-describe('a receipt that differs from the request', () => {
-  const answered = (body: string) =>
-    setUp({ fakeApi: { faults: [status(200, { body, contentType: 'application/json' })] } }).billing
-  const differs = { status: 'unknown', delivery: 'ended', reason: 'receipt-differs', receipt: { id: 'r_1' } }
+describe('comparing the receipt with the request', () => {
+  const receiptDiffers = { status: 'unknown', delivery: 'ended', reason: 'receipt-differs', receipt: { id: 'r_1' } }
   const usage = { meter: 'exports', quantity: 3, customer: 'cus_1' }
 
   test.each(['"quantity":0', '"quantity":"30"', '"customer":"cus_2"', '"meter":"imports"'])(
-    'is not a success for usage with %s',
+    'reports unknown if a usage receipt differs by having %s',
     async (field) => {
-      expect(await settled(answered(`{"id":"r_1",${field}}`).recordUsage(usage, order))).toMatchObject(differs)
+      const { billing } = setUpResponse(`{"id":"r_1",${field}}`)
+
+      const outcome = await settled(billing.recordUsage(usage, order))
+
+      expect(outcome).toMatchObject(receiptDiffers)
     },
   )
 
   test.each(['"amount":50', '"amount":50.5', '"amount":{"value":5}', '"account":"acc_2"'])(
-    'is not a success for credits with %s',
+    'reports unknown if a credits receipt differs by having %s',
     async (field) => {
-      const credits = { amount: 5, account: 'acc_1' }
-      expect(await settled(answered(`{"id":"r_1",${field}}`).consumeCredits(credits, order))).toMatchObject(differs)
+      const { billing } = setUpResponse(`{"id":"r_1",${field}}`)
+
+      const outcome = await settled(billing.consumeCredits({ amount: 5, account: 'acc_1' }, order))
+
+      expect(outcome).toMatchObject(receiptDiffers)
     },
   )
 
@@ -169,53 +195,65 @@ describe('a receipt that differs from the request', () => {
     ['0.123456789012345679', 'unknown'],
     ['"0.123456789012345679"', 'unknown'],
     ['0.12345678901234568', 'unknown'],
-  ])('is detected down to the 18th decimal: %s', async (quantity, outcome) => {
-    const billing = answered(`{"id":"r_1","quantity":${quantity}}`)
-    const asked = { meter: 'exports', quantity: '0.123456789012345678' }
-    expect((await settled(billing.recordUsage(asked, order))).status).toBe(outcome)
+  ])('compares all 18 decimals, and reports a receipt for %s as %s', async (receiptQuantity, expectedStatus) => {
+    const { billing } = setUpResponse(`{"id":"r_1","quantity":${receiptQuantity}}`)
+
+    const outcome = await settled(billing.recordUsage({ meter: 'exports', quantity: '0.123456789012345678' }, order))
+
+    expect(outcome.status).toBe(expectedStatus)
   })
 
-  test('is a success if the dialect does not compare that field', async () => {
+  test('ignores a difference in a field that the dialect does not compare', async () => {
+    const runningTotal = 1207
     const { billing } = setUp({
       client: { dialect: standard({ repeats: { usage: ['meter'] } }) },
-      fakeApi: { faults: [status(200, { body: { id: 'us_1', meter: 'exports', quantity: 1207 } })] },
+      fakeApi: { faults: [status(200, { body: { id: 'us_1', meter: 'exports', quantity: runningTotal } })] },
     })
-    expect(await settled(billing.recordUsage(usage, order))).toMatchObject({ status: 'succeeded' })
+
+    const outcome = await settled(billing.recordUsage(usage, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded' })
   })
 })
 
 test('rejects a misspelled parameter instead of dropping it', async () => {
   const { billing, fakeApi } = setUp()
   const params = { amount: 5, currency: 'eur', paymentMehtod: 'pm_1' } as ChargeParams
-  await expect(billing.charge(params, order)).rejects.toMatchObject({ field: 'paymentMehtod' })
+
+  const call = billing.charge(params, order)
+
+  await expect(call).rejects.toMatchObject({ field: 'paymentMehtod' })
   expect(fakeApi.ledger.requests).toHaveLength(0)
 })
 
 describe('event times', () => {
   const HOUR_MS = 3_600_000
+  const DAY_MS = 24 * HOUR_MS
+  /** How long the server remembers a key, by default. */
+  const KEY_RETENTION_MS = DAY_MS
   const usage = { meter: 'm', quantity: 1 }
 
   test('sends occurredAt only if it is given', async () => {
     const { billing, fakeApi } = setUp()
-    const at = new Date(Date.now())
+    const occurredAt = new Date()
 
-    await settled(billing.recordUsage({ ...usage, occurredAt: at }, order))
+    await settled(billing.recordUsage({ ...usage, occurredAt }, order))
     await settled(billing.recordUsage(usage, { operationId: 'order-2' }))
-    expect(fakeApi.ledger.requests.map((request) => JSON.parse(request.body) as object)).toEqual([
-      { ...usage, occurredAt: at.toISOString() },
-      usage,
-    ])
+
+    const bodies = fakeApi.ledger.requests.map((request) => JSON.parse(request.body) as object)
+    expect(bodies).toEqual([{ ...usage, occurredAt: occurredAt.toISOString() }, usage])
   })
 
   test('treats a Date and a string for the same instant as one operation', async () => {
     const { billing, fakeApi } = setUp()
-    const at = Math.floor(Date.now() / 1000) * 1000
+    const wholeSecondMs = Math.floor(Date.now() / 1000) * 1000
+    const asDate = new Date(wholeSecondMs)
+    const asString = asDate.toISOString().replace('.000Z', '+00:00')
+    await settled(billing.recordUsage({ ...usage, occurredAt: asDate }, order))
 
-    await settled(billing.recordUsage({ ...usage, occurredAt: new Date(at) }, order))
-    const text = new Date(at).toISOString().replace('.000Z', '+00:00')
-    expect(await settled(billing.recordUsage({ ...usage, occurredAt: text }, order))).toMatchObject({
-      source: 'journal',
-    })
+    const repeated = await settled(billing.recordUsage({ ...usage, occurredAt: asString }, order))
+
+    expect(repeated).toMatchObject({ source: 'journal' })
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
@@ -223,71 +261,83 @@ describe('event times', () => {
     'rejects %s as occurredAt',
     async (occurredAt) => {
       const { billing } = setUp()
-      await expect(billing.recordUsage({ ...usage, occurredAt }, order)).rejects.toMatchObject({ field: 'occurredAt' })
+
+      const call = billing.recordUsage({ ...usage, occurredAt }, order)
+
+      await expect(call).rejects.toMatchObject({ field: 'occurredAt' })
     },
   )
 
+  // Each test starts a new journal, which cannot know whether an earlier event has already been sent.
   test('reports unknown, not deferred, for a rate-limited event that is older than the journal', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1 })] } })
+
     const outcome = await settled(billing.recordUsage(usage, { ...order, eventAtMs: Date.now() - HOUR_MS }))
+
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'rate-limited' })
-    expect(await settled(billing.recordUsage(usage, order))).toMatchObject({ status: 'succeeded' })
+
+    const repeated = await settled(billing.recordUsage(usage, order))
+
+    expect(repeated).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test.each(['eventAtMs', 'occurredAt'] as const)(
-    'does not send an event that is older than both the journal and the key retention (%s)',
-    async (which) => {
+    'does not send an event whose %s is older than both the journal and the key window',
+    async (timeField) => {
       const { billing, anotherClient, fakeApi } = setUp()
-      const atMs = Date.now() - 24 * HOUR_MS
+      const eventAtMs = Date.now() - KEY_RETENTION_MS
 
       const outcome = await settled(
-        which === 'eventAtMs'
-          ? billing.recordUsage(usage, { ...order, eventAtMs: atMs })
-          : billing.recordUsage({ ...usage, occurredAt: new Date(atMs) }, order),
+        timeField === 'eventAtMs'
+          ? billing.recordUsage(usage, { ...order, eventAtMs })
+          : billing.recordUsage({ ...usage, occurredAt: new Date(eventAtMs) }, order),
       )
+
       expect(outcome).toMatchObject({
         status: 'unknown',
         delivery: 'ended',
         reason: 'may-predate-journal',
         attempts: 0,
       })
-      expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
+
+      const resumed = await settled(anotherClient().resume())
+
+      expect(resumed).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
       expect(fakeApi.ledger.requests).toHaveLength(0)
     },
   )
 
-  test('does not send an expired event in the background either', async () => {
+  test('does not queue a background event that is older than both the journal and the key window', async () => {
     const { billing, fakeApi } = setUp()
-    const late = { ...order, eventAtMs: Date.now() - 24 * HOUR_MS, background: true }
-    expect(await settled(billing.recordUsage(usage, late))).toMatchObject({
-      status: 'unknown',
-      reason: 'may-predate-journal',
-    })
+    const eventAtMs = Date.now() - KEY_RETENTION_MS
+
+    const outcome = await settled(billing.recordUsage(usage, { ...order, eventAtMs, background: true }))
+
+    expect(outcome).toMatchObject({ status: 'unknown', reason: 'may-predate-journal' })
     expect(fakeApi.ledger.requests).toHaveLength(0)
   })
 
-  test('sends a ten-day-old event with names: "own"', async () => {
+  test('sends a ten-day-old event if operationIds is "local"', async () => {
     const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
-    const late = { ...order, eventAtMs: Date.now() - 240 * HOUR_MS }
-    expect(await settled(billing.recordUsage(usage, late))).toMatchObject({ status: 'succeeded' })
+    const eventAtMs = Date.now() - 10 * DAY_MS
+
+    const outcome = await settled(billing.recordUsage(usage, { ...order, eventAtMs }))
+
+    expect(outcome).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('rejects an invalid event time', async () => {
+  test('rejects an eventAtMs that is not a time in milliseconds', async () => {
     const { billing } = setUp()
+    const inSeconds = 1_796_061_600
+    const inMicroseconds = Date.now() * 1000
+    const recordAt = (time: unknown) => billing.recordUsage(usage, { ...order, eventAtMs: time as number })
 
-    await expect(billing.recordUsage(usage, { ...order, eventAtMs: 1_796_061_600 })).rejects.toThrow(
-      'pass milliseconds',
-    )
-    for (const eventAtMs of [
-      Number.NaN,
-      Infinity,
-      Date.now() * 1000,
-      '1' as unknown as number,
-      new Date() as unknown as number,
-    ]) {
-      await expect(billing.recordUsage(usage, { ...order, eventAtMs })).rejects.toMatchObject({ field: 'eventAtMs' })
+    await expect(recordAt(inSeconds)).rejects.toThrow('pass milliseconds')
+
+    for (const time of [Number.NaN, Infinity, inMicroseconds, '1', new Date()]) {
+      await expect(recordAt(time), String(time)).rejects.toMatchObject({ field: 'eventAtMs' })
     }
   })
 })

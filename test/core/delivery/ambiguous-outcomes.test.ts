@@ -18,134 +18,172 @@ virtualTime()
 
 const order = { operationId: 'order-1' }
 const ref = { kind: 'charge', ...order }
-const declined = status(402, { request: 1, body: { error: { code: 'card_declined' } } })
+const cardDeclined = { error: { code: 'card_declined' } }
+const MINUTE_MS = 60_000
 
-test.each(['call', 'start'] as const)(
-  'stays unknown after a crash in flight, then missing credentials, then a 401 (by %s)',
-  async (how) => {
-    const world = { fakeApi: createFakeApi({ faults: [status(401, { attempt: 2 })] }), journal: memoryJournal() }
-    const turn = async (billing: BillingClient): Promise<Outcome | undefined> => {
-      if (how === 'call') return await settled(billing.charge(coffee, order))
-      let isTried = false
-      billing.subscribe(({ type }) => {
-        isTried ||= type === 'held' || type === 'attempt-ended'
-      })
-      const stop = billing.start()
-      while (!isTried) await advanceTime(10)
-      stop()
-      return await billing.find(ref)
-    }
-    startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
-      .billing.charge(coffee, order)
-      .catch(() => {})
-    await advanceTime(MAX_LEASE_MS)
-    expect(world.fakeApi.ledger.effects).toHaveLength(1)
+/** Continues the order's charge by calling `charge()` again. */
+function retryByCall(billing: BillingClient): Promise<Outcome | undefined> {
+  return settled(billing.charge(coffee, order))
+}
 
-    const signedOut = startCrashableClient(world, {
-      credentials: () => Promise.reject(new Error('signed out')),
-    })
-    expect(await turn(signedOut.billing)).toMatchObject({ status: 'unknown', reason: 'no-credentials' })
-    signedOut.kill()
-    await advanceTime(MAX_LEASE_MS)
+/** Runs background delivery until it has sent the order's charge or held it back, and returns the stored outcome. */
+async function retryInBackground(billing: BillingClient): Promise<Outcome | undefined> {
+  const pollIntervalMs = 10
+  let hasTried = false
+  billing.subscribe(({ type }) => {
+    hasTried ||= type === 'held' || type === 'attempt-ended'
+  })
 
-    const { billing } = startCrashableClient(world)
-    expect(await turn(billing)).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'unauthorized' })
-    await expect(billing.cancel(ref)).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
-    await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
-      code: 'ERR_REVISION_REFUSED',
-    })
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-    expect(world.fakeApi.ledger.effects).toHaveLength(1)
-    expectIdenticalRequests(world.fakeApi)
-  },
-)
+  const stop = billing.start()
+  while (!hasTried) await advanceTime(pollIntervalMs)
+  stop()
+
+  return await billing.find(ref)
+}
+
+test.each([
+  ['a repeated call', retryByCall],
+  ['background delivery', retryInBackground],
+])('keeps a charge unknown after a crash if %s has no credentials, then gets a 401', async (_how, retry) => {
+  const world = { fakeApi: createFakeApi({ faults: [status(401, { attempt: 2 })] }), journal: memoryJournal() }
+
+  // The first process crashes after sending the request, so it never learns that the customer was charged.
+  const crashing = startCrashableClient(world, {}, { at: 'fetch', call: 1, side: 'after' })
+  crashing.billing.charge(coffee, order).catch(() => {})
+  await advanceTime(MAX_LEASE_MS)
+
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
+
+  // The second process cannot send anything.
+  const signedOut = startCrashableClient(world, { credentials: () => Promise.reject(new Error('signed out')) })
+  const withoutCredentials = await retry(signedOut.billing)
+
+  expect(withoutCredentials).toMatchObject({ status: 'unknown', reason: 'no-credentials' })
+
+  // The third process gets a 401, which says nothing about the first attempt.
+  signedOut.kill()
+  await advanceTime(MAX_LEASE_MS)
+  const { billing } = startCrashableClient(world)
+  const unauthorized = await retry(billing)
+
+  expect(unauthorized).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'unauthorized' })
+  await expect(billing.cancel(ref)).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
+  await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject({
+    code: 'ERR_REVISION_REFUSED',
+  })
+
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded' })
+  expect(world.fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(world.fakeApi)
+})
 
 test.each(['the same client', 'another process'])(
-  'canceling a queued charge from %s as it is being sent either cancels or charges, never both',
-  async (who) => {
-    const seen = new Set<string>()
+  'either cancels or charges, never both, if %s cancels a queued charge as it is being sent',
+  async (canceledBy) => {
+    const journalLatencyMs = 10
+    const credentialsLatencyMs = 60
+    const loadCredentials = async (): Promise<Credentials> => {
+      await new Promise((resolve) => setTimeout(resolve, credentialsLatencyMs))
+      return { scope: SCOPE, headers: { authorization: 'Bearer sk_test' } }
+    }
+    const finalStatuses = new Set<string | undefined>()
 
-    for (let delayMs = 0; delayMs <= 100; delayMs += 5) {
-      const credentials = async (): Promise<Credentials> => {
-        await new Promise((resolve) => setTimeout(resolve, 60))
-        return { scope: SCOPE, headers: { authorization: 'Bearer sk_test' } }
-      }
+    // Cancel a little later each time, so that each side wins the race at least once.
+    for (let cancelAfterMs = 0; cancelAfterMs <= 100; cancelAfterMs += 5) {
       const { billing, anotherClient, fakeApi } = setUp({
-        journal: slowJournal(memoryJournal(), 10),
-        client: { credentials },
+        journal: slowJournal(memoryJournal(), journalLatencyMs),
+        client: { credentials: loadCredentials },
       })
       const { key } = await settled(billing.charge(coffee, { ...order, background: true }))
-      const canceling = who === 'another process' ? anotherClient() : billing
-      await advanceTime(delayMs)
-      const canceled = await settled(canceling.cancel(ref).catch((error: unknown) => error))
-      await advanceTime(60_000)
-      const end = await settled(billing.find({ key }))
-      if (canceled instanceof Error) expect(canceled).toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
-      else expect(canceled).toMatchObject({ status: 'canceled' })
-      expect(end?.status).toBe(canceled instanceof Error ? 'succeeded' : 'canceled')
-      expect(fakeApi.ledger.requests).toHaveLength(canceled instanceof Error ? 1 : 0)
-      seen.add(end?.status ?? '')
+      const cancelingClient = canceledBy === 'another process' ? anotherClient() : billing
+
+      await advanceTime(cancelAfterMs)
+      const cancelResult = await settled(cancelingClient.cancel(ref).catch((error: unknown) => error))
+      await advanceTime(MINUTE_MS)
+      const outcome = await settled(billing.find({ key }))
+      finalStatuses.add(outcome?.status)
+
+      const label = `cancel() after ${cancelAfterMs} ms`
+      if (cancelResult instanceof Error) {
+        expect(cancelResult, label).toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
+        expect(outcome?.status, label).toBe('succeeded')
+        expect(fakeApi.ledger.requests, label).toHaveLength(1)
+      } else {
+        expect(cancelResult, label).toMatchObject({ status: 'canceled' })
+        expect(outcome?.status, label).toBe('canceled')
+        expect(fakeApi.ledger.requests, label).toHaveLength(0)
+      }
     }
-    expect(seen).toEqual(new Set(['succeeded', 'canceled']))
+
+    expect(finalStatuses).toEqual(new Set(['succeeded', 'canceled']))
   },
 )
 
-test.each<[string, (billing: BillingClient) => Promise<Outcome>]>([
-  ['a charge', (billing) => billing.charge(coffee, order)],
-  ['its second revision', (billing) => billing.charge(coffee, { ...order, revision: 2 })],
-  ['retryRejected', (billing) => retryRejected(billing, ref)],
-])('does not report a rejection of %s that the journal failed to store', async (what, call) => {
-  const inner = memoryJournal()
+test.each<[string, { followsDecline: boolean; send: (billing: BillingClient) => Promise<Outcome> }]>([
+  ['a charge', { followsDecline: false, send: (billing) => billing.charge(coffee, order) }],
+  ['a second revision', { followsDecline: true, send: (billing) => billing.charge(coffee, { ...order, revision: 2 }) }],
+  ['retryRejected()', { followsDecline: true, send: (billing) => retryRejected(billing, ref) }],
+])('throws if %s is declined but the journal cannot store the decline', async (_call, { followsDecline, send }) => {
   let isReadOnly = false
-  const journal = interceptJournal(inner, ({ method }, run) =>
+  const journal = interceptJournal(memoryJournal(), ({ method }, run) =>
     isReadOnly && method === 'replace' ? Promise.reject(createJournalError()) : run(),
   )
   const { billing, anotherClient, fakeApi } = setUp({ journal, client: { operationIds: 'local' } })
 
-  if (what !== 'a charge') {
-    fakeApi.faults.add(declined)
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'rejected' })
+  if (followsDecline) {
+    fakeApi.faults.add(status(402, { request: 1, body: cardDeclined }))
+    expect(await settled(billing.charge(coffee, order)), 'first revision').toMatchObject({ status: 'rejected' })
     fakeApi.faults.clear()
   }
+
   // Fail the journal while the request is in flight, so that the attempt itself is already stored.
-  fakeApi.faults.add(status(402, { body: { error: { code: 'card_declined' } } }))
-  const away = anotherClient({
+  fakeApi.faults.add(status(402, { body: cardDeclined }))
+  const failingClient = anotherClient({
     fetch: async (input, init) => {
       isReadOnly = true
       return await fakeApi.fetch(input, init)
     },
   })
-  const told = await settled(call(away).catch((error: unknown) => error))
-  expect(told).not.toMatchObject({ status: 'rejected' })
-  expect(told).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
+
+  const result = await settled(send(failingClient).catch((error: unknown) => error))
+
+  expect(result).not.toMatchObject({ status: 'rejected' })
+  expect(result).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', sentByThisCall: true })
 
   // A retry with the same key may still charge, so the rejection was not final.
   isReadOnly = false
   fakeApi.faults.clear()
   await advanceTime(MAX_LEASE_MS)
-  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  const resumed = await settled(anotherClient().resume())
+
+  expect(resumed).toMatchObject({ total: 1, succeeded: 1 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
 test.each([
-  ['no scope', undefined],
-  ['an empty scope', ''],
+  ['missing', undefined],
+  ['empty', ''],
   ['null', null],
-])("sends nothing if the credentials' scope is %s after a logout", async (_what, scope) => {
-  let login: Credentials = { scope: SCOPE, headers: { authorization: 'Bearer alice' } }
-  const { billing, fakeApi } = setUp({ client: { credentials: () => login } })
-
+])("sends nothing if the credentials' scope is %s after a logout", async (_label, scope) => {
+  let credentials: Credentials = { scope: SCOPE, headers: { authorization: 'Bearer alice' } }
+  const { billing, fakeApi } = setUp({ client: { credentials: () => credentials } })
   await settled(billing.charge(coffee, order))
+
   // The browser would attach the next visitor's cookie to any request.
-  login = { scope: scope as unknown as string, headers: {} }
-  expect(await settled(billing.charge(coffee, { operationId: 'order-2' }))).toMatchObject({
+  credentials = { scope: scope as unknown as string, headers: {} }
+  const afterLogout = await settled(billing.charge(coffee, { operationId: 'order-2' }))
+
+  expect(afterLogout).toMatchObject({
     status: 'deferred',
     reason: expect.stringMatching(/^(?:other-login|no-credentials)$/) as string,
     attempts: 0,
   })
 
   const stop = billing.start()
-  await advanceTime(600_000)
+  await advanceTime(10 * MINUTE_MS)
   stop()
-  expect(fakeApi.ledger.requests).toHaveLength(1)
+
+  expect(fakeApi.ledger.requests, 'only the charge before the logout').toHaveLength(1)
 })

@@ -2,6 +2,7 @@
  * The outcome for each kind of response. An ambiguous response is never reported as a failure, and never causes a new
  * key.
  */
+import { standard } from 'billonce'
 import { retryRejected } from 'billonce/admin'
 import {
   delay,
@@ -14,8 +15,9 @@ import {
   wrongReceipt,
 } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
-import { expect, test, vi } from 'vitest'
+import { afterEach, expect, test, vi } from 'vitest'
 import {
+  BASE_URL,
   coffee,
   advanceTime,
   settled,
@@ -27,16 +29,31 @@ import {
 import { expectIdenticalRequests } from './fault-injection.ts'
 
 virtualTime()
+afterEach(() => {
+  vi.unstubAllGlobals()
+})
+
+const SECOND_MS = 1000
+const MINUTE_MS = 60 * SECOND_MS
+const DEFAULT_MAX_ATTEMPTS = 5
+/** The longest random delay that the client adds to a `Retry-After`, by default. */
+const MAX_JITTER_MS = 500
 
 const order = { operationId: 'order-1' }
+const ref = { kind: 'charge', ...order }
 
-const mismatches: [number, object][] = [
+/** Makes the client behave as it does in a browser page, until the end of the test. */
+function simulateBrowser(origin = 'https://shop.test'): void {
+  vi.stubGlobal('location', { origin })
+}
+
+const keyConflicts: [code: number, body: object][] = [
   [400, { error: { code: 'idempotency_error', message: 'Once upon a time.' } }],
   [409, { error: { type: 'idempotency_key_reused', message: 'Something else altogether.' } }],
   [422, { type: 'https://example.com/problems/idempotency-key-mismatch', title: 'Oops', status: 422 }],
 ]
 
-test.each(mismatches)(
+test.each(keyConflicts)(
   'stops delivery on a %i whose code says that the key was used with other parameters',
   async (code, body) => {
     const { billing, anotherClient, fakeApi } = setUp({
@@ -44,102 +61,125 @@ test.each(mismatches)(
     })
 
     const outcome = await settled(billing.charge(coffee, order))
+
     expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'key-conflict', attempts: 1 })
-    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
-      reason: 'key-conflict',
-      source: 'journal',
-    })
-    expect(await settled(anotherClient().resume())).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
+
+    const repeated = await settled(anotherClient().charge(coffee, order))
+    const resumed = await settled(anotherClient().resume())
+
+    expect(repeated).toMatchObject({ reason: 'key-conflict', source: 'journal' })
+    expect(resumed).toMatchObject({ total: 0, needEvidence: { unknown: 1 } })
     expect(fakeApi.ledger.requests).toHaveLength(1)
 
-    const views = await listAllEntries(billing)
-    expect(views).toMatchObject([{ state: 'unknown', attempts: [{ status: code, result: 'conflict' }] }])
+    const entries = await listAllEntries(billing)
+    expect(entries).toMatchObject([{ state: 'unknown', attempts: [{ status: code, result: 'conflict' }] }])
   },
 )
 
 test('does not infer a key conflict from the error message alone', async () => {
   const body = { error: { code: 'bad_thing', message: 'idempotency key reused with a different request' } }
   const { billing } = setUp({ fakeApi: { faults: [status(400, { attempt: 1, body })] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({
-    status: 'rejected',
-    rejection: { kind: 'invalid' },
-  })
-})
 
-test('waits for a write that is still in progress, and returns its result', async () => {
-  const { billing, fakeApi } = setUp({
-    client: { retry: { maxAttempts: 10, attemptTimeoutMs: 5000, deadlineMs: 120_000 } },
-    fakeApi: { busyRetryAfterSeconds: 8, faults: [delay(45_000, { attempt: 1 })] },
-  })
-
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', source: 'receiver' })
-
-  const fates = fakeApi.ledger.requests.map((request) => request.did)
-  expect(fates).toEqual(['executed', 'busy', 'busy', 'busy', 'busy', 'busy', 'replayed'])
-  expect(fakeApi.ledger.effects).toHaveLength(1)
-  expectIdenticalRequests(fakeApi)
-})
-
-test('reports unknown if the write is still in progress at the deadline, and gets the result later', async () => {
-  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [slowConflict({ ms: 300_000 })] } })
   const outcome = await settled(billing.charge(coffee, order))
-  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'busy', attempts: 5 })
-  await advanceTime(400_000)
-  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+
+  expect(outcome).toMatchObject({ status: 'rejected', rejection: { kind: 'invalid' } })
+})
+
+test('waits for a write that the server is still processing, and returns its outcome', async () => {
+  const processingMs = 45 * SECOND_MS
+  const { billing, fakeApi } = setUp({
+    client: { retry: { maxAttempts: 10, attemptTimeoutMs: 5 * SECOND_MS, deadlineMs: 2 * MINUTE_MS } },
+    fakeApi: { busyRetryAfterSeconds: 8, faults: [delay(processingMs, { attempt: 1 })] },
+  })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', source: 'receiver' })
+
+  // The first attempt times out after 5 s. Five retries, 8 s apart, arrive during the remaining 40 s.
+  const serverActions = fakeApi.ledger.requests.map((request) => request.did)
+  expect(serverActions).toEqual(['executed', 'busy', 'busy', 'busy', 'busy', 'busy', 'replayed'])
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(fakeApi)
 })
 
-test('honors Retry-After on a 409', async () => {
-  const { billing, fakeApi } = setUp({
-    fakeApi: { faults: [slowConflict({ attempts: 2, retryAfterSeconds: 7 })] },
+test('reports unknown if the server is still processing at the last attempt, and succeeds on resume()', async () => {
+  const processingMs = 5 * MINUTE_MS
+  const marginMs = 100 * SECOND_MS
+  const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [slowConflict({ ms: processingMs })] } })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({
+    status: 'unknown',
+    delivery: 'continues',
+    reason: 'busy',
+    attempts: DEFAULT_MAX_ATTEMPTS,
   })
 
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
+  await advanceTime(processingMs + marginMs)
+  const resumed = await settled(anotherClient().resume())
 
-  const [one, two, three] = fakeApi.ledger.requests.map((request) => request.atMs)
-  expect(two! - one!).toBeGreaterThanOrEqual(7000)
-  expect(three! - two!).toBeGreaterThanOrEqual(7000)
-  expect(three! - one!).toBeLessThan(16_000)
+  expect(resumed).toMatchObject({ total: 1, succeeded: 1 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+  expectIdenticalRequests(fakeApi)
 })
 
-const conflicts: [string, Fault, object][] = [
+test('waits for the Retry-After of a 409 before each retry', async () => {
+  const retryAfterSeconds = 7
+  const retryAfterMs = retryAfterSeconds * SECOND_MS
+  const toleranceMs = SECOND_MS
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [slowConflict({ attempts: 2, retryAfterSeconds })] } })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', attempts: 3 })
+
+  const [first, second, third] = fakeApi.ledger.requests
+  expect(second!.atMs - first!.atMs, 'first delay').toBeGreaterThanOrEqual(retryAfterMs)
+  expect(third!.atMs - second!.atMs, 'second delay').toBeGreaterThanOrEqual(retryAfterMs)
+  expect(third!.atMs - first!.atMs, 'both delays').toBeLessThan(2 * (retryAfterMs + toleranceMs))
+})
+
+test.each<[title: string, fault: Fault, expected: object]>([
   [
-    'a code for in progress is tried again',
+    'retries a 409 whose code says that the write is in progress',
     status(409, { attempt: 1, body: { error: { code: 'idempotency_key_in_use', type: 'idempotency_error' } } }),
     { status: 'succeeded', attempts: 2 },
   ],
   [
-    'a code for other parameters ends delivery',
+    'does not retry a 409 whose code says that the key was reused',
     status(409, { body: { error: { code: 'idempotency_key_reused' } } }),
     { status: 'unknown', delivery: 'ended', reason: 'key-conflict', attempts: 1 },
   ],
   [
-    'an empty body is tried again within bounds',
+    'retries a 409 with an empty body up to the attempt limit',
     status(409, { body: '' }),
-    { status: 'unknown', delivery: 'continues', reason: 'busy', attempts: 5 },
+    { status: 'unknown', delivery: 'continues', reason: 'busy', attempts: DEFAULT_MAX_ATTEMPTS },
   ],
   [
-    'HTML is tried again within bounds',
+    'retries a 409 with an HTML body up to the attempt limit',
     status(409, { body: '<h1>Conflict</h1>' }),
-    { status: 'unknown', delivery: 'continues', reason: 'busy', attempts: 5 },
+    { status: 'unknown', delivery: 'continues', reason: 'busy', attempts: DEFAULT_MAX_ATTEMPTS },
   ],
-]
-
-test.each(conflicts)('on a 409, %s', async (_what, fault, expected) => {
+])('%s', async (_title, fault, expected) => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [fault] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject(expected)
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject(expected)
   expectIdenticalRequests(fakeApi)
 })
 
 test.each([false, true])(
-  'does not retry a failure that the server has cached (took effect: %s)',
+  'stops retrying once the server replays a cached 500, and blocks the next revision (took effect: %s)',
   async (afterEffect) => {
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [savedFailure(500, { attempt: 1, afterEffect })] },
     })
 
     const outcome = await settled(billing.charge(coffee, order))
+
     expect(outcome).toMatchObject({
       status: 'unknown',
       delivery: 'ended',
@@ -147,18 +187,19 @@ test.each([false, true])(
       markedReplay: true,
       attempts: 2,
     })
+    const [entry] = await listAllEntries(billing)
+    expect(entry?.attempts.at(-1)).toMatchObject({ status: 500, result: 'recorded-failure', markedReplay: true })
 
-    const [view] = await listAllEntries(billing)
-    expect(view?.attempts.at(-1)).toMatchObject({ status: 500, result: 'recorded-failure', markedReplay: true })
-    expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
-      reason: 'recorded-failure',
-      source: 'journal',
-    })
-    expect(await settled(anotherClient().resume())).toMatchObject({ total: 0 })
+    const repeated = await settled(anotherClient().charge(coffee, order))
+    const resumed = await settled(anotherClient().resume())
+
+    expect(repeated).toMatchObject({ reason: 'recorded-failure', source: 'journal' })
+    expect(resumed).toMatchObject({ total: 0 })
     expect(fakeApi.ledger.requests).toHaveLength(2)
 
-    const next = settled(billing.charge(coffee, { ...order, revision: 2 }))
-    await expect(next).rejects.toMatchObject({ code: 'ERR_REVISION_REFUSED', reason: 'earlier-revision-open' })
+    const nextRevision = settled(billing.charge(coffee, { ...order, revision: 2 }))
+
+    await expect(nextRevision).rejects.toMatchObject({ code: 'ERR_REVISION_REFUSED', reason: 'earlier-revision-open' })
     expectIdenticalRequests(fakeApi)
   },
 )
@@ -168,10 +209,18 @@ test('retries a 500 without a replay marker a limited number of times, and keeps
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(500, { body, afterEffect: true })] } })
 
   const outcome = await settled(billing.charge(coffee, order))
-  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'no-clear-reply', attempts: 5 })
+
+  expect(outcome).toMatchObject({
+    status: 'unknown',
+    delivery: 'continues',
+    reason: 'no-clear-reply',
+    attempts: DEFAULT_MAX_ATTEMPTS,
+  })
 
   fakeApi.faults.clear()
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(fakeApi)
 })
@@ -183,51 +232,61 @@ test.each([500, 502, 503, 504, 520, 599])(
       fakeApi: { faults: [status(code, { attempt: 1, afterEffect: true })] },
     })
 
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({
-      status: 'succeeded',
-      attempts: 2,
-      markedReplay: true,
-    })
+    const outcome = await settled(billing.charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2, markedReplay: true })
     expect(fakeApi.ledger.effects).toHaveLength(1)
     expectIdenticalRequests(fakeApi)
-    expect(events.flatMap((event) => (event.type === 'state' ? [event.to] : []))).toEqual(['sending', 'succeeded'])
+
+    const entryStates = events.filter((event) => event.type === 'state').map((event) => event.to)
+    expect(entryStates).toEqual(['sending', 'succeeded'])
   },
 )
 
 test.each([500, 502, 503, 504])('never reports a charge as failed if every attempt gets a %i', async (code) => {
   const { billing } = setUp({ fakeApi: { faults: [status(code)] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
 })
 
-test('does not treat a login page, `{}`, an empty 200, a 204 or a 202 as a success', async () => {
+test('retries a 2xx without a valid receipt, such as a login page, an empty body or a 202', async () => {
+  const responsesWithoutReceipt = [
+    interceptionPage({ attempt: 1 }),
+    status(200, { attempt: 2, body: {} }),
+    status(200, { attempt: 3, body: '' }),
+    status(204, { attempt: 4 }),
+    status(202, { attempt: 5, body: { id: 'ch_x', status: 'processing' } }),
+    status(200, { attempt: 6, body: { status: 'processing' } }),
+    status(200, { attempt: 7, body: '{"id":"ch_9","amount":450}', contentType: 'text/html' }),
+    status(200, { attempt: 8, body: '{"id":"ch_9","amount":4', contentType: 'application/json' }),
+    status(200, { attempt: 9, body: '[{"id":"ch_9"}]', contentType: 'application/json' }),
+  ]
+  const attemptsNeeded = responsesWithoutReceipt.length + 1
   const { billing, fakeApi } = setUp({
-    client: { retry: { maxAttempts: 10, deadlineMs: 600_000 } },
-    fakeApi: {
-      faults: [
-        interceptionPage({ attempt: 1 }),
-        status(200, { attempt: 2, body: {} }),
-        status(200, { attempt: 3, body: '' }),
-        status(204, { attempt: 4 }),
-        status(202, { attempt: 5, body: { id: 'ch_x', status: 'processing' } }),
-        status(200, { attempt: 6, body: { status: 'processing' } }),
-        status(200, { attempt: 7, body: '{"id":"ch_9","amount":450}', contentType: 'text/html' }),
-        status(200, { attempt: 8, body: '{"id":"ch_9","amount":4', contentType: 'application/json' }),
-        status(200, { attempt: 9, body: '[{"id":"ch_9"}]', contentType: 'application/json' }),
-      ],
-    },
+    client: { retry: { maxAttempts: attemptsNeeded, deadlineMs: 10 * MINUTE_MS } },
+    fakeApi: { faults: responsesWithoutReceipt },
   })
 
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 10 })
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', attempts: attemptsNeeded })
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(fakeApi)
 })
 
 test('keeps the entry open and stored while only HTML pages come back', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [interceptionPage()] } })
+
   const outcome = await settled(billing.charge(coffee, order))
+
   expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'no-clear-reply' })
+
   fakeApi.faults.clear()
-  expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
+  const resumed = await settled(billing.resume())
+
+  expect(resumed).toMatchObject({ succeeded: 1 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
@@ -235,17 +294,19 @@ test.each([301, 302, 303, 307, 308])('never follows a %i redirect', async (code)
   const { billing, fakeApi } = setUp({
     fakeApi: { faults: [redirect('https://elsewhere.test/v1/charges', { code, attempt: 1 })] },
   })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  expect(fakeApi.ledger.requests.every((request) => request.method === 'POST')).toBe(true)
-  expect(fakeApi.ledger.requests).toHaveLength(2)
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
+  expect(fakeApi.ledger.requests.map((request) => request.method)).toEqual(['POST', 'POST'])
 })
 
-test('names the redirect as the reason if the base URL redirects', async () => {
+test('hints at a wrong baseUrl if every attempt is redirected', async () => {
   const { billing } = setUp({ fakeApi: { faults: [redirect('https://elsewhere.test/?token=1', { code: 301 })] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({
-    status: 'unknown',
-    hint: expect.stringMatching(/redirect \(301\).*baseUrl/),
-  })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', hint: expect.stringMatching(/redirect \(301\).*baseUrl/) })
 })
 
 test.each([
@@ -255,85 +316,104 @@ test.each([
   const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { faults: [wrongReceipt({ fields })] } })
 
   const outcome = await settled(billing.charge(coffee, order))
+
   expect(outcome).toMatchObject({
     status: 'unknown',
     delivery: 'ended',
     reason: 'receipt-differs',
     receipt: { id: 'ch_000001' },
   })
-  expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({
-    reason: 'receipt-differs',
-    source: 'journal',
-  })
+
+  const repeated = await settled(anotherClient().charge(coffee, order))
+
+  expect(repeated).toMatchObject({ reason: 'receipt-differs', source: 'journal' })
   expect(fakeApi.ledger.requests).toHaveLength(1)
 })
 
-test('defers a 429 and sends it again once its delay has passed', async () => {
+const RETRY_AFTER_MS = 2 * SECOND_MS
+const retryAfterHeader = { 'Retry-After': String(RETRY_AFTER_MS / SECOND_MS) }
+
+test('defers a write after a 429, and resume() sends it once Retry-After has passed', async () => {
   const { billing, anotherClient, fakeApi } = setUp({
-    fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
+    fakeApi: { faults: [status(429, { attempt: 1, headers: retryAfterHeader })] },
   })
 
   const outcome = await settled(billing.charge(coffee, order))
+
   expect(outcome).toMatchObject({ status: 'deferred', reason: 'rate-limited', attempts: 1, source: 'receiver' })
 
   const waitMs = 'retryAfterMs' in outcome ? outcome.retryAfterMs : 0
-  expect(waitMs).toBeGreaterThanOrEqual(2000)
-  expect(waitMs).toBeLessThanOrEqual(2500)
+  expect(waitMs).toBeGreaterThanOrEqual(RETRY_AFTER_MS)
+  expect(waitMs).toBeLessThanOrEqual(RETRY_AFTER_MS + MAX_JITTER_MS)
 
-  const [view] = await listAllEntries(billing)
-  expect(view).toMatchObject({ state: 'pending', nextAttemptAtMs: Date.now() + (waitMs ?? 0) })
-  expect(await settled(anotherClient().resume())).toMatchObject({ total: 1, succeeded: 1 })
+  const [entry] = await listAllEntries(billing)
+  expect(entry).toMatchObject({ state: 'pending', nextAttemptAtMs: Date.now() + (waitMs ?? 0) })
 
-  const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
-  expect(two! - one!).toBeGreaterThanOrEqual(2000)
+  const resumed = await settled(anotherClient().resume())
+
+  expect(resumed).toMatchObject({ total: 1, succeeded: 1 })
+  const [first, second] = fakeApi.ledger.requests
+  expect(second!.atMs - first!.atMs, 'delay before the retry').toBeGreaterThanOrEqual(RETRY_AFTER_MS)
   expect(fakeApi.ledger.effects).toHaveLength(1)
   expectIdenticalRequests(fakeApi)
 })
 
-test('a repeated call waits for the Retry-After of an earlier 429', async () => {
-  const { billing, fakeApi } = setUp({
-    fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '2' } })] },
-  })
+test('makes a repeated call wait for the Retry-After of an earlier 429', async () => {
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { attempt: 1, headers: retryAfterHeader })] } })
   await settled(billing.charge(coffee, order))
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
-  const [one, two] = fakeApi.ledger.requests.map((request) => request.atMs)
-  expect(two! - one!).toBeGreaterThanOrEqual(2000)
+
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded', attempts: 2 })
+  const [first, second] = fakeApi.ledger.requests
+  expect(second!.atMs - first!.atMs, 'delay before the retry').toBeGreaterThanOrEqual(RETRY_AFTER_MS)
 })
 
-test('endless 429s never cause a failure or a new key', async () => {
+test('keeps a write deferred under the same key if every call gets a 429', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(429, { headers: { 'Retry-After': '1' } })] } })
+  const callCount = 4
 
-  for (let call = 1; call <= 4; call += 1) {
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({
-      status: 'deferred',
-      reason: 'rate-limited',
-      attempts: call,
-    })
+  for (let call = 1; call <= callCount; call += 1) {
+    const outcome = await settled(billing.charge(coffee, order))
+    expect(outcome, `call ${call}`).toMatchObject({ status: 'deferred', reason: 'rate-limited', attempts: call })
   }
+
   expectIdenticalRequests(fakeApi)
   expect(fakeApi.ledger.effects).toHaveLength(0)
 })
 
-test('retries a 429 within the call if configured to', async () => {
+test('retries a 429 within the call if retry.alsoStatuses lists it', async () => {
   const { billing, fakeApi } = setUp({
     client: { retry: { alsoStatuses: [429] } },
-    fakeApi: { faults: [status(429, { attempt: [1, 2], headers: { 'Retry-After': '2' } })] },
+    fakeApi: { faults: [status(429, { attempt: [1, 2], headers: retryAfterHeader })] },
   })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 3 })
-  const [one, , three] = fakeApi.ledger.requests.map((request) => request.atMs)
-  expect(three! - one!).toBeGreaterThanOrEqual(4000)
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', attempts: 3 })
+  const [first, , third] = fakeApi.ledger.requests
+  expect(third!.atMs - first!.atMs, 'both delays').toBeGreaterThanOrEqual(2 * RETRY_AFTER_MS)
 })
 
-test('retries a 408 as a lost response', async () => {
+test('retries after a 408 Request Timeout, and charges once', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(408, { attempt: 1, afterEffect: true })] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
-test('defers a 425 as not accepted', async () => {
+test('defers a write after a 425 Too Early, and sends it again on the next call', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(425, { attempt: 1 })] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'too-early' })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded', attempts: 2 })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'deferred', reason: 'too-early' })
+
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded', attempts: 2 })
   expectIdenticalRequests(fakeApi)
 })
 
@@ -342,43 +422,35 @@ test('reports a 429 after an ambiguous attempt as unknown, not deferred', async 
     fakeApi: { faults: [loseResponse({ attempt: 1 }), status(429, { attempt: 2 })] },
   })
 
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({
-    status: 'unknown',
-    delivery: 'continues',
-    reason: 'rate-limited',
-    attempts: 2,
-  })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'rate-limited', attempts: 2 })
+
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
-test('in a browser, which may send a request twice, a 429 or 401 does not prove that nothing was charged', async () => {
-  vi.stubGlobal('location', { origin: 'https://shop.test' })
+test.each([
+  [429, 'rate-limited'],
+  [401, 'unauthorized'],
+])('reports a %i as unknown in a browser, which may have sent the request twice', async (code, reason) => {
+  simulateBrowser()
+  const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { times: 1 })] } })
 
-  try {
-    for (const [code, reason] of [
-      [429, 'rate-limited'],
-      [401, 'unauthorized'],
-    ] as const) {
-      const { billing, fakeApi } = setUp()
-      fakeApi.faults.add(status(code, { times: 1 }))
-      expect(await settled(billing.charge(coffee, order))).toMatchObject({
-        status: 'unknown',
-        delivery: 'continues',
-        reason,
-        attempts: 1,
-      })
-      await expect(settled(billing.cancel({ kind: 'charge', ...order }))).rejects.toMatchObject({
-        code: 'ERR_NOT_CANCELABLE',
-      })
-      expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
-      expect(fakeApi.ledger.effects).toHaveLength(1)
-    }
-  } finally {
-    vi.unstubAllGlobals()
-  }
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason, attempts: 1 })
+  await expect(settled(billing.cancel(ref))).rejects.toMatchObject({ code: 'ERR_NOT_CANCELABLE' })
+
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded' })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
+// A 429 proves that nothing was charged only on a runtime whose fetch is known never to resend a request by itself.
 test.each([
   ['Node.js/24', 'deferred'],
   ['Bun/1.4.5', 'deferred'],
@@ -386,87 +458,77 @@ test.each([
   ['Deno/2.9.6', 'unknown'],
   ['', 'unknown'],
   [undefined, 'unknown'],
-])(
-  'assumes one request per fetch only on runtimes that never resend by themselves: %s',
-  async (userAgent, expected) => {
-    vi.stubGlobal('navigator', { userAgent })
-    try {
-      const { billing } = setUp({ fakeApi: { faults: [status(429)] } })
-      expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: expected, reason: 'rate-limited' })
-    } finally {
-      vi.unstubAllGlobals()
-    }
-  },
-)
+])('on a runtime with the user agent %j, reports a 429 as %s', async (userAgent, expectedStatus) => {
+  vi.stubGlobal('navigator', { userAgent })
+  const { billing } = setUp({ fakeApi: { faults: [status(429)] } })
 
-test('in a browser, blocks the next revision until a rejection that the server did not cache is confirmed', async () => {
-  vi.stubGlobal('location', { origin: 'https://shop.test' })
+  const outcome = await settled(billing.charge(coffee, order))
 
-  try {
-    const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
-    fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'odd' } } }))
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({
-      status: 'rejected',
-      rejection: { behindKey: false },
-    })
-    const refused = { code: 'ERR_REVISION_REFUSED', reason: 'unrecorded-refusal' }
-    await expect(settled(billing.charge(coffee, { ...order, revision: 2 }))).rejects.toMatchObject(refused)
-    await expect(settled(retryRejected(billing, { kind: 'charge', ...order }))).rejects.toMatchObject(refused)
-    expect(fakeApi.ledger.requests).toHaveLength(1)
-    await recordNotApplied(billing, { kind: 'charge', ...order })
-    const again = billing.charge(coffee, { ...order, revision: 2 })
-    expect(await settled(again)).toMatchObject({ status: 'succeeded' })
-  } finally {
-    vi.unstubAllGlobals()
-  }
+  expect(outcome).toMatchObject({ status: expectedStatus, reason: 'rate-limited' })
+})
+
+test('in a browser, blocks the next revision until evidence confirms an uncached rejection', async () => {
+  simulateBrowser()
+  const { billing, fakeApi } = setUp({ client: { operationIds: 'local' } })
+  fakeApi.faults.add(status(400, { times: 1, body: { error: { code: 'odd' } } }))
+  const nextRevision = { ...order, revision: 2 }
+  const revisionError = { code: 'ERR_REVISION_REFUSED', reason: 'unrecorded-refusal' }
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'rejected', rejection: { behindKey: false } })
+  await expect(settled(billing.charge(coffee, nextRevision))).rejects.toMatchObject(revisionError)
+  await expect(settled(retryRejected(billing, ref))).rejects.toMatchObject(revisionError)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
+
+  await recordNotApplied(billing, ref)
+  const afterEvidence = await settled(billing.charge(coffee, nextRevision))
+
+  expect(afterEvidence).toMatchObject({ status: 'succeeded' })
 })
 
 test('hints at the CORS allow-list if every attempt of an online page fails at once', async () => {
-  vi.stubGlobal('location', { origin: 'https://shop.test' })
-
-  try {
-    let fetches = 0
-    const keys: (string | null)[] = []
-    const { billing } = setUp({
-      client: {
-        fetch: (async (input: string, init: RequestInit) => {
-          fetches += 1
-          keys.push(new Request(input, init).headers.get('idempotency-key'))
-          await new Promise((resolve) => setTimeout(resolve, 3))
-          throw new TypeError('Failed to fetch')
-        }) as typeof fetch,
-      },
-    })
-    const outcome = await settled(billing.charge(coffee, order))
-    expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: 5 })
-    expect('hint' in outcome ? outcome.hint : '').toMatch(/Access-Control-Allow-Headers/)
-    expect('hint' in outcome ? outcome.hint : '').toMatch(/idempotency-key/i)
-    expect(fetches).toBe(5)
-    expect(keys).toEqual(Array.from({ length: 5 }, () => outcome.key))
-    expect(await settled(billing.find({ kind: 'charge', ...order }))).toMatchObject({
-      status: 'unknown',
-      delivery: 'continues',
-    })
-  } finally {
-    vi.unstubAllGlobals()
+  simulateBrowser()
+  const preflightMs = 3
+  const sentKeys: (string | null)[] = []
+  const blockedFetch: typeof fetch = async (input, init) => {
+    sentKeys.push(new Request(input, init).headers.get('idempotency-key'))
+    await new Promise((resolve) => setTimeout(resolve, preflightMs))
+    throw new TypeError('Failed to fetch')
   }
+  const fetchSpy = vi.fn(blockedFetch)
+  const { billing } = setUp({ client: { fetch: fetchSpy } })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', attempts: DEFAULT_MAX_ATTEMPTS })
+
+  const hint = 'hint' in outcome ? outcome.hint : ''
+  expect(hint).toMatch(/Access-Control-Allow-Headers/)
+  expect(hint).toMatch(/idempotency-key/i)
+
+  expect(fetchSpy).toHaveBeenCalledTimes(DEFAULT_MAX_ATTEMPTS)
+  expect(sentKeys).toEqual(Array.from({ length: DEFAULT_MAX_ATTEMPTS }, () => outcome.key))
+  expect(await settled(billing.find(ref))).toMatchObject({ status: 'unknown', delivery: 'continues' })
 })
 
-test('gives no CORS hint for a same-origin server or outside a page', async () => {
-  const failing = (async () => {
-    throw new TypeError('Failed to fetch')
-  }) as unknown as typeof fetch
-  const outside = setUp({ client: { fetch: failing } })
+const failingFetch: typeof fetch = () => Promise.reject(new TypeError('Failed to fetch'))
 
-  expect(await settled(outside.billing.charge(coffee, order))).not.toHaveProperty('hint')
+test('gives no CORS hint outside a browser', async () => {
+  const { billing } = setUp({ client: { fetch: failingFetch } })
 
-  vi.stubGlobal('location', { origin: 'https://billing.test' })
-  try {
-    const same = setUp({ client: { fetch: failing } })
-    expect(await settled(same.billing.charge(coffee, order))).not.toHaveProperty('hint')
-  } finally {
-    vi.unstubAllGlobals()
-  }
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).not.toHaveProperty('hint')
+})
+
+test('gives no CORS hint if the page and the server have the same origin', async () => {
+  simulateBrowser(new URL(BASE_URL).origin)
+  const { billing } = setUp({ client: { fetch: failingFetch } })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).not.toHaveProperty('hint')
 })
 
 test('stays unknown if an uncached rejection follows an attempt that may have charged', async () => {
@@ -475,10 +537,13 @@ test('stays unknown if an uncached rejection follows an attempt that may have ch
     fakeApi: { faults: [loseResponse({ attempt: 1 }), status(400, { attempt: [2, 3], body })] },
   })
 
-  const outcome = await settled(billing.charge(coffee, order))
-  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven', attempts: 2 })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+  const first = await settled(billing.charge(coffee, order))
+  const second = await settled(billing.charge(coffee, order))
+  const third = await settled(billing.charge(coffee, order))
+
+  expect(first).toMatchObject({ status: 'unknown', delivery: 'continues', reason: 'refused-unproven', attempts: 2 })
+  expect(second).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
+  expect(third, 'once the server stops returning 400').toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
@@ -486,6 +551,7 @@ test('treats a decline cached under the idempotency key as final, even after a l
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
 
   const outcome = await settled(billing.charge({ ...coffee, paymentMethod: 'pm_declined' }, order))
+
   expect(outcome).toMatchObject({
     status: 'rejected',
     attempts: 2,
@@ -496,8 +562,14 @@ test('treats a decline cached under the idempotency key as final, even after a l
 
 test.each([404, 405, 415, 421, 426])('defers a %i without an API error body as a wrong URL', async (code) => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { attempt: 1 })] } })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'deferred', reason: 'misrouted' })
-  expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+
+  const outcome = await settled(billing.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'deferred', reason: 'misrouted' })
+
+  const repeated = await settled(billing.charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
@@ -505,26 +577,36 @@ test.each([400, 402, 410, 422])(
   "reports a %i with a gateway's HTML page as unknown, and retries it on resume()",
   async (code) => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(code, { attempt: 1 })] } })
-    expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'unknown', attempts: 1 })
-    expect(await settled(billing.resume())).toMatchObject({ succeeded: 1 })
+
+    const outcome = await settled(billing.charge(coffee, order))
+
+    expect(outcome).toMatchObject({ status: 'unknown', attempts: 1 })
+
+    const resumed = await settled(billing.resume())
+
+    expect(resumed).toMatchObject({ succeeded: 1 })
     expect(fakeApi.ledger.effects).toHaveLength(1)
   },
 )
 
-test('keeps the entry open if a definition or dialect throws on a response', async () => {
+test('keeps the entry open if the dialect throws while classifying a response', async () => {
   const { anotherClient, fakeApi } = setUp()
-
-  const throwing = anotherClient({
+  const buggyClient = anotherClient({
     dialect: {
-      ...(await import('billonce')).standard(),
+      ...standard(),
       classify: () => {
         throw new Error('bug')
       },
     },
   })
-  expect(await settled(throwing.charge(coffee, order))).toMatchObject({ status: 'unknown', delivery: 'continues' })
 
-  await throwing.close()
-  expect(await settled(anotherClient().charge(coffee, order))).toMatchObject({ status: 'succeeded' })
+  const outcome = await settled(buggyClient.charge(coffee, order))
+
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'continues' })
+
+  await buggyClient.close()
+  const repeated = await settled(anotherClient().charge(coffee, order))
+
+  expect(repeated).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
