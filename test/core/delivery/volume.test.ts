@@ -203,12 +203,12 @@ describe('close()', () => {
     await settled(billing.close())
     expect(performance.now() - began).toBeLessThanOrEqual(10_000)
 
-    const { effects } = fakeApi.ledger
-    expect(effects.length).toBeGreaterThan(0)
-    expect(effects.length).toBeLessThanOrEqual(8)
+    const billedAtClose = fakeApi.ledger.effects.length
+    expect(billedAtClose).toBeGreaterThan(0)
+    expect(billedAtClose).toBeLessThanOrEqual(8)
 
     await advanceTime(600_000)
-    expect(fakeApi.ledger.requests).toHaveLength(effects.length)
+    expect(fakeApi.ledger.requests).toHaveLength(billedAtClose)
   })
 
   test('waits no longer than withinMs, and the next start delivers the rest once', async () => {
