@@ -56,7 +56,7 @@ test('the client bundles the IndexedDB journal, but no other journal, feature mo
   const modules = await listBundledModules('{ createBillingClient }')
   expect(modules).toEqual(expect.arrayContaining(['core/client/client.ts', 'core/journal/indexeddb/journal.ts']))
   const others =
-    /^(?:core\/client\/(?:request-isolator|workerd\.ts)|core\/journal\/(?:memory|sql|rows|default-n)|core\/billing-api\/api-|core\/model\/(?:json-write|path-template)|addons\/|backend\/|desk\/|usage\/|page\/|testing\/|cli\/|uuid\/.*v7)/
+    /^(?:core\/client\/(?:request-isolator|workerd\.ts)|core\/journal\/(?:memory|sql|rows|default-n)|core\/billing-api\/api-|core\/model\/(?:json-write|path-template)|addons\/|backend\/|admin\/|usage\/|browser\/|testing\/|cli\/|uuid\/.*v7)/
   expect(modules.filter((path) => others.test(path))).toEqual([])
 })
 
