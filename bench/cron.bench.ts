@@ -1,6 +1,6 @@
 /**
  * The database traffic of one cron run, `resume()` and then `findAlerts`, beside the abandoned payment sessions of 24
- * days. The baseline is the same journal without the hint by which listings skip resting sessions.
+ * days. The baseline is the same journal without the hint by which listings skip sessions in backoff.
  */
 import assert from 'node:assert/strict'
 import { subscribe } from 'node:diagnostics_channel'
@@ -16,7 +16,7 @@ import { MAX_SESSION_BACKOFF_MS, BACKOFF_SHARE_OF_AGE } from '../src/core/model/
 import { DAY_MS, MINUTE_MS } from '../src/core/model/time.ts'
 import { startMongod } from '../test/support/mongodb.ts'
 import { startPostgres } from '../test/support/postgres.ts'
-import { createFormBuilder, ignoreRestingHint, openShop } from '../test/support/backoff-shop.ts'
+import { createSessionBuilder, ignoreBackoffHint, openShop } from '../test/support/backoff-shop.ts'
 import { seeded } from '../test/support/seeded.ts'
 import { progress, report } from './report.ts'
 import type { Cell } from './report.ts'
@@ -33,22 +33,22 @@ const sockets = new Set<Socket>()
 subscribe('net.client.socket', (message) => sockets.add((message as { socket: Socket }).socket))
 const countBytes = (): number => [...sockets].reduce((sum, one) => sum + one.bytesRead + one.bytesWritten, 0)
 
-const buildForm = await createFormBuilder()
+const buildSession = await createSessionBuilder()
 
-/** Each session was last looked up in one of the runs since its rest began. Returns the IDs of those that are due. */
+/** Each session was last looked up in a run since its backoff began. Returns the IDs of those that are due. */
 async function fill(journal: JournalStore): Promise<string[]> {
   const random = seeded(1)
   const due: string[] = []
-  const forms = Array.from({ length: SESSIONS }, (_, index) => {
+  const sessions = Array.from({ length: SESSIONS }, (_, index) => {
     const ageMs = (MAX_AGE_MS * (SESSIONS - index)) / SESSIONS
-    const restMs = Math.min(ageMs * BACKOFF_SHARE_OF_AGE, MAX_SESSION_BACKOFF_MS)
-    const sinceLookUpMs = Math.ceil(random() * Math.ceil(restMs / INTERVAL_MS)) * INTERVAL_MS
-    if (sinceLookUpMs >= restMs) due.push(`order_${index}`)
-    return buildForm(`order_${index}`, ageMs + sinceLookUpMs, sinceLookUpMs)
+    const backoffMs = Math.min(ageMs * BACKOFF_SHARE_OF_AGE, MAX_SESSION_BACKOFF_MS)
+    const sinceLookUpMs = Math.ceil(random() * Math.ceil(backoffMs / INTERVAL_MS)) * INTERVAL_MS
+    if (sinceLookUpMs >= backoffMs) due.push(`order_${index}`)
+    return buildSession(`order_${index}`, ageMs + sinceLookUpMs, sinceLookUpMs)
   })
 
   await journal.countOpen()
-  await forEachConcurrent(forms, 64, (form) => journal.insert(form, []))
+  await forEachConcurrent(sessions, 64, (session) => journal.insert(session, []))
   return due
 }
 
@@ -78,7 +78,7 @@ const journals = {
 try {
   const rows: Cell[][] = []
   for (const [name, open] of Object.entries(journals)) {
-    const baseline = await measureRun(`${name}, reading every session`, ignoreRestingHint(open('baseline')))
+    const baseline = await measureRun(`${name}, reading every session`, ignoreBackoffHint(open('baseline')))
     const hinted = await measureRun(name, open('hinted'))
     assert.ok(hinted.bytes < baseline.bytes * MAX_SHARE_OF_BYTES, `${name}: ${hinted.bytes} of ${baseline.bytes} bytes`)
     rows.push(baseline.row, hinted.row)

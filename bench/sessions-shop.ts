@@ -16,21 +16,21 @@ const CRON_INTERVAL_MS = 5 * 60_000
 const LATENCY_MS = 200
 const PRICE = { amount: 50_000, currency: 'inr' }
 
-/** What looks the forms up: `start()`, or a `resume()` every five minutes. */
+/** What looks the sessions up: `start()`, or a `resume()` every five minutes. */
 export type Host = 'start()' | 'cron job'
 export const HOSTS: readonly Host[] = ['start()', 'cron job']
 
 export interface Plan {
   readonly host: Host
   readonly days: number
-  /** Abandoned forms, at even intervals. */
-  readonly formsADay: number
-  /** One more form for each of these ages in days. It is paid at the worst moment, just after a look-up. */
+  /** Abandoned sessions, at even intervals. */
+  readonly sessionsADay: number
+  /** One more session for each of these ages in days. It is paid at the worst moment, just after a look-up. */
   readonly paidAtAges?: readonly number[]
 }
 
 export interface Counts {
-  /** Requests for the abandoned forms, on each day. */
+  /** Requests for the abandoned sessions, on each day. */
   readonly requests: number[]
   /** Open entries, at the end of each day. */
   readonly open: number[]
@@ -42,7 +42,7 @@ export interface Counts {
   readonly purchase: { posts: number; lookUps: number; parcels: number }
 }
 
-interface Form {
+interface Session {
   readonly orderId: string
   payAfterMs: number
   paidAtMs?: number
@@ -57,23 +57,24 @@ export async function simulateShop(plan: Plan): Promise<Counts> {
   }
 }
 
-async function runShop({ host, days, formsADay, paidAtAges = [] }: Plan, clock: VirtualClock): Promise<Counts> {
+async function runShop({ host, days, sessionsADay, paidAtAges = [] }: Plan, clock: VirtualClock): Promise<Counts> {
   const beganAtMs = Date.now()
   const purchase = { posts: 0, lookUps: 0, parcels: 0 }
   const counts: Counts = { requests: [], open: [], alerts: [], shippedAfterMs: [], purchase }
-  const forms: Form[] = []
-  const findForm = (id: string): Form => forms.find(({ orderId }) => orderId === id) ?? assert.fail(`No form for ${id}`)
+  const sessions: Session[] = []
+  const findSession = (id: string): Session =>
+    sessions.find(({ orderId }) => orderId === id) ?? assert.fail(`No session for ${id}`)
   let requests = 0
 
   const fetchFromProvider: typeof fetch = async (input, init) => {
     const request = init?.method === 'POST' ? await new Request(input, init).json() : undefined
-    if (request) forms.push({ orderId: request.notes.order_id, payAfterMs: Infinity })
-    const index = request ? forms.length - 1 : Number((input as string).split('_').at(-1))
-    const form = forms[index] ?? assert.fail('No such form')
-    const status = form.paidAtMs === undefined ? 'created' : 'paid'
-    if (Date.now() >= form.payAfterMs) form.paidAtMs ??= Date.now()
-    if (form.orderId.startsWith('abandoned')) requests += 1
-    if (form.orderId === 'purchase') purchase[request ? 'posts' : 'lookUps'] += 1
+    if (request) sessions.push({ orderId: request.notes.order_id, payAfterMs: Infinity })
+    const index = request ? sessions.length - 1 : Number((input as string).split('_').at(-1))
+    const session = sessions[index] ?? assert.fail('No such session')
+    const status = session.paidAtMs === undefined ? 'created' : 'paid'
+    if (Date.now() >= session.payAfterMs) session.paidAtMs ??= Date.now()
+    if (session.orderId.startsWith('abandoned')) requests += 1
+    if (session.orderId === 'purchase') purchase[request ? 'posts' : 'lookUps'] += 1
     await sleep(LATENCY_MS)
     return Response.json({ id: `order_${index}`, status, amount: PRICE.amount, currency: 'INR' })
   }
@@ -88,7 +89,7 @@ async function runShop({ host, days, formsADay, paidAtAges = [] }: Plan, clock: 
       charge({ status, operationId }) {
         if (status !== 'succeeded') return
         if (operationId === 'purchase') purchase.parcels += 1
-        else counts.shippedAfterMs.push(Date.now() - (findForm(operationId).paidAtMs ?? Number.NaN))
+        else counts.shippedAfterMs.push(Date.now() - (findSession(operationId).paidAtMs ?? Number.NaN))
       },
     },
   })
@@ -110,13 +111,13 @@ async function runShop({ host, days, formsADay, paidAtAges = [] }: Plan, clock: 
   const buy = async (): Promise<void> => {
     await click('purchase')
     await sleep(120_000)
-    findForm('purchase').paidAtMs = Date.now()
+    findSession('purchase').paidAtMs = Date.now()
     assert.equal(await send('charges/purchase'), 'succeeded')
   }
   const payLate = async (ageDays: number, index: number): Promise<void> => {
     await sleep((index * DAY_MS) / paidAtAges.length)
     await click(`late-${index}`)
-    findForm(`late-${index}`).payAfterMs = Date.now() + ageDays * DAY_MS
+    findSession(`late-${index}`).payAfterMs = Date.now() + ageDays * DAY_MS
   }
   const countEachDay = async (): Promise<void> => {
     for (let day = 1; day <= days; day += 1) {
@@ -134,7 +135,7 @@ async function runShop({ host, days, formsADay, paidAtAges = [] }: Plan, clock: 
       Promise.all([
         buy(),
         ...paidAtAges.map(payLate),
-        repeat(DAY_MS / formsADay, (index) => click(`abandoned-${index}`)),
+        repeat(DAY_MS / sessionsADay, (index) => click(`abandoned-${index}`)),
         host === 'cron job' && repeat(CRON_INTERVAL_MS, () => billing.resume()),
         countEachDay(),
       ]),

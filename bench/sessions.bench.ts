@@ -9,10 +9,10 @@ import { progress, report } from './report.ts'
 import type { Cell } from './report.ts'
 import { sized } from './size.ts'
 
-const FORMS_A_DAY = 100
+const SESSIONS_A_DAY = 100
 const RUNS = [
-  { days: sized(365, 12), formsADay: 1 },
-  { days: sized(37, 12), formsADay: sized(FORMS_A_DAY, 4) },
+  { days: sized(365, 12), sessionsADay: 1 },
+  { days: sized(37, 12), sessionsADay: sized(SESSIONS_A_DAY, 4) },
 ]
 /** Sessions are closed after 34 days, so the load is steady from then on. */
 const RISING_DAYS = sized(35, 0)
@@ -20,14 +20,14 @@ const PAID_AT_AGES = Array.from({ length: sized(12, 1) }, (_, index) => 10 + 2 *
 
 const rows: Cell[][] = []
 const details: Record<string, unknown> = {}
-for (const { days, formsADay } of RUNS) {
+for (const { days, sessionsADay } of RUNS) {
   for (const host of HOSTS) {
-    const name = `${host}, ${days} days, ${formsADay} a day`
+    const name = `${host}, ${days} days, ${sessionsADay} a day`
     progress(name)
-    const counts = await simulateShop({ host, days, formsADay, paidAtAges: PAID_AT_AGES })
+    const counts = await simulateShop({ host, days, sessionsADay, paidAtAges: PAID_AT_AGES })
     const { alerts, open, purchase, requests, shippedAfterMs } = counts
     assert.deepEqual([alerts, shippedAfterMs.length, purchase.parcels], [[], PAID_AT_AGES.length, 1])
-    const scale = FORMS_A_DAY / formsADay
+    const scale = SESSIONS_A_DAY / sessionsADay
     const steady = requests.slice(RISING_DAYS)
     details[name] = counts
     rows.push([
@@ -52,6 +52,6 @@ const head = [
 ]
 report({
   name: 'sessions',
-  tables: [{ title: `Scaled to ${FORMS_A_DAY} abandoned payment sessions a day`, head, rows }],
+  tables: [{ title: `Scaled to ${SESSIONS_A_DAY} abandoned payment sessions a day`, head, rows }],
   details,
 })

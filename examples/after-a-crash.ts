@@ -60,7 +60,7 @@ async function watch(): Promise<void> {
     kill = () => {
       first.kill('SIGKILL')
       kill = undefined
-      console.log(`receiver  charges made: ${fakeApi.ledger.effects.length}; killing the worker before the response`)
+      console.log(`server    charges made: ${fakeApi.ledger.effects.length}; killing the worker before the response`)
     }
     await once(first, 'exit')
 
@@ -69,7 +69,7 @@ async function watch(): Promise<void> {
     const keys = new Set(requests.map((request) => request.key)).size
     const bodies = new Set(requests.map((request) => request.body)).size
     console.log(
-      `receiver  requests: ${requests.length}, keys: ${keys}, bodies: ${bodies}, charges made: ${effects.length}`,
+      `server    requests: ${requests.length}, keys: ${keys}, bodies: ${bodies}, charges made: ${effects.length}`,
     )
     if (effects.length !== 1) process.exitCode = 1
   } finally {

@@ -62,7 +62,7 @@ test('racing tries charge and ship each order once, and a paid order never gets 
     )
     const paid = ['200 succeeded', '200 succeeded']
     await expect.poll(() => click(order, 'tok_ok', 'last'), SOON).toEqual(paid)
-    // A challenge that was left open beside the payment would now charge her again.
+    // A challenge that was left open beside the payment would now charge the customer again.
     provider.confirm(order)
     for (const [device, token] of tokens.entries()) expect(await click(order, token, `device-${device}`)).toEqual(paid)
   }

@@ -40,7 +40,7 @@ export async function startProvider() {
     listCharges: () => payments.filter(({ status }) => status === 'paid').map(({ order }) => order),
     /** Resolves when the next payment's request or response has been dropped. Its connection stays open. */
     dropNext: (what: 'request' | 'response') => new Promise<void>((resolve) => (hold = { what, resolve })),
-    /** The shopper confirms every open challenge of the order. No webhook is sent. */
+    /** The customer confirms every open challenge of the order. No webhook is sent. */
     confirm(order: string): void {
       for (const payment of payments) if (payment.order === order) endPayment(payment)
     },

@@ -55,10 +55,10 @@ describe.each(MOMENTS)('killed %s', (moment) => {
         moment === 'before the request arrives' ? 0 : 1,
         [],
       ])
-      // With the other cards, her next click races `start()`, so their timing stays random.
+      // With the other cards, the next click races `start()`, so their timing stays random.
       const server = await start({ callsStart, hasShortJitter: callsStart && token === 'tok_ok' })
 
-      /** She confirms a challenge, and sends a good card in any case. That is charged only after a decline. */
+      /** The customer confirms a challenge, and sends a good card in any case. That is charged only after a decline. */
       const finish = async (): Promise<void> => {
         provider.confirm(ORDER)
         await expect.poll(() => server.pay(ORDER, 'tok_ok', 'click-2'), SOON).toBe('200 succeeded')

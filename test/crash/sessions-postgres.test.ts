@@ -1,17 +1,17 @@
-/** Two server processes hand out a provider's forms, and share a journal in PostgreSQL. */
+/** Two server processes hand out a provider's payment sessions, and share a journal in PostgreSQL. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { casesOfRun, isFull } from '../support/length.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { SOON } from './checkout-setup.ts'
-import { AMOUNT, openShop, ORDER, testPrunedForms } from './sessions-setup.ts'
-import type { FormProvider } from './programs/session-routes.ts'
+import { AMOUNT, openShop, ORDER, testPrunedSessions } from './sessions-setup.ts'
+import type { SessionProvider } from './programs/session-routes.ts'
 
 const OTHER_AMOUNT = 6100
 const ORDERS = Array.from({ length: isFull ? 6 : 2 }, (_, index) => `order-${index}`)
 const DEVICES = [0, 1, 2, 3]
 
-async function openShopOnPostgres(name: FormProvider['name']) {
+async function openShopOnPostgres(name: SessionProvider['name']) {
   const database = await newDatabase()
   onTestFinished(() => database.stop())
   return await openShop(name, database.url)
@@ -32,12 +32,12 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
     const listSessions = (order: string, amount: number): string[] =>
       shop.provider
         .findByOrder(order)
-        .filter((form) => form.amount === amount)
-        .map(({ id }) => `form ${id}`)
+        .filter((session) => session.amount === amount)
+        .map(({ id }) => `session ${id}`)
     return { ...shop, servers, clickAll, listSessions }
   }
 
-  test('racing clicks get one form for each price, also after the cart has changed back', async () => {
+  test('racing clicks get one session for each price, also after the cart has changed back', async () => {
     const { provider, amounts, clickAll, listSessions, listAlerts } = await setUp()
 
     await Promise.all(
@@ -52,7 +52,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
     expect([provider.posts.length, await listAlerts()]).toEqual([2 * ORDERS.length, []])
   })
 
-  test('a cart that changes during the clicks gets one form for each price', { tags: 'full' }, async () => {
+  test('a cart that changes during the clicks gets one session for each price', { tags: 'full' }, async () => {
     const { provider, amounts, handedOut, clickAll, listSessions, listStored } = await setUp()
     const prices = [AMOUNT, OTHER_AMOUNT]
 
@@ -64,9 +64,9 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
           racing.push(clickAll(order, amount))
           await sleep(15 * index)
         }
-        // A click whose price is out of date gets the present price's form, if there is one.
+        // A click whose price is out of date gets the present price's session, if there is one.
         for (const response of (await Promise.all(racing)).flat())
-          expect(response).toMatch(/^form |^422 price-changed$/)
+          expect(response).toMatch(/^session |^422 price-changed$/)
         for (const amount of prices) {
           amounts.set(order, amount)
           const responses = await clickAll(order, amount)
@@ -78,46 +78,50 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
     expect((await listStored()).toSorted()).toEqual([...handedOut].map((id) => `accepted ${id}`).toSorted())
   })
 
-  test('paying an old and a new form runs the handler for both, and raises paid-twice', { tags: 'full' }, async () => {
-    const { provider, amounts, parcels, servers, clickAll, listAlerts } = await setUp()
+  test(
+    'paying an old and a new session runs the handler for both, and raises paid-twice',
+    { tags: 'full' },
+    async () => {
+      const { provider, amounts, parcels, servers, clickAll, listAlerts } = await setUp()
 
-    for (const order of ORDERS) {
-      await clickAll(order, AMOUNT)
-      amounts.set(order, OTHER_AMOUNT)
-    }
-    await Promise.all(
-      ORDERS.map(async (order, index) => {
-        await clickAll(order, OTHER_AMOUNT)
-        const sendWebhooks = async (): Promise<void> =>
-          expect(await Promise.all(servers.map(({ sendWebhook }) => sendWebhook(order)))).toEqual([
-            'succeeded',
-            'succeeded',
-          ])
-        // She pays the old form first or last, and the webhooks arrive after each payment or after both.
-        const forms = provider.findByOrder(order)
-        for (const form of index % 2 === 0 ? forms : forms.toReversed()) {
-          provider.pay(form)
-          if (index < ORDERS.length / 2) await sendWebhooks()
-        }
-        await sendWebhooks()
-      }),
-    )
-    expect(provider.charges).toHaveLength(2 * ORDERS.length)
-    await expect.poll(() => parcels.toSorted(), SOON).toEqual(provider.charges.map(({ id }) => id).toSorted())
-    expect(await listAlerts()).toEqual(ORDERS.map(() => 'paid-twice'))
-  })
+      for (const order of ORDERS) {
+        await clickAll(order, AMOUNT)
+        amounts.set(order, OTHER_AMOUNT)
+      }
+      await Promise.all(
+        ORDERS.map(async (order, index) => {
+          await clickAll(order, OTHER_AMOUNT)
+          const sendWebhooks = async (): Promise<void> =>
+            expect(await Promise.all(servers.map(({ sendWebhook }) => sendWebhook(order)))).toEqual([
+              'succeeded',
+              'succeeded',
+            ])
+          // The customer pays the old session first or last, and the webhooks arrive after each payment or after both.
+          const sessions = provider.findByOrder(order)
+          for (const session of index % 2 === 0 ? sessions : sessions.toReversed()) {
+            provider.pay(session)
+            if (index < ORDERS.length / 2) await sendWebhooks()
+          }
+          await sendWebhooks()
+        }),
+      )
+      expect(provider.charges).toHaveLength(2 * ORDERS.length)
+      await expect.poll(() => parcels.toSorted(), SOON).toEqual(provider.charges.map(({ id }) => id).toSorted())
+      expect(await listAlerts()).toEqual(ORDERS.map(() => 'paid-twice'))
+    },
+  )
 
-  test('the other server hands out a form after one was killed before the response', { tags: 'full' }, async () => {
+  test('the other server hands out a session after one was killed before the response', { tags: 'full' }, async () => {
     const { provider, parcels, handedOut, start } = await openShopOnPostgres(name)
 
     const [first, second] = await Promise.all([start(), start()])
     provider.nextPosts.push((forward) => first.kill().then(forward))
     await expect(first.click('click-1')).rejects.toThrow('fetch failed')
-    expect(await second.click('click-1')).toMatch(name === 'razorpay' ? '422 not-possible' : /^form /)
+    expect(await second.click('click-1')).toMatch(name === 'razorpay' ? '422 not-possible' : /^session /)
 
     const response = await second.click('click-2')
     const { id } = provider.latest
-    expect(response).toBe(`form ${id}`)
+    expect(response).toBe(`session ${id}`)
 
     provider.pay()
     expect(await second.sendWebhook(ORDER)).toBe('succeeded')
@@ -126,5 +130,5 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
 })
 
 describe('on PostgreSQL', () => {
-  testPrunedForms(() => openShopOnPostgres('mollie'))
+  testPrunedSessions(() => openShopOnPostgres('mollie'))
 })

@@ -1,4 +1,4 @@
-/** A shop with forms: a fake provider over HTTP, server processes on one journal, and a page's requests. */
+/** A shop with payment sessions: a fake provider over HTTP, server processes on one journal, and a page's requests. */
 import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -14,22 +14,22 @@ import { removeTree } from '../support/files.ts'
 import { FakeMollie, FakeRazorpay } from '../support/providers/index.ts'
 import { repeatWhileChecking, SOON, startServer } from './checkout-setup.ts'
 import type { ServerOptions } from './programs/checkout-server.ts'
-import { createFormCheckout } from './programs/session-routes.ts'
-import type { FormProvider } from './programs/session-routes.ts'
+import { createSessionCheckout } from './programs/session-routes.ts'
+import type { SessionProvider } from './programs/session-routes.ts'
 
 export const ORDER = 'order-991'
 export const AMOUNT = 4800
 const DAY_MS = 86_400_000
 
 /** @param postgresUrl without it, the journal is a new SQLite file */
-export async function openShop(name: FormProvider['name'], postgresUrl?: string) {
+export async function openShop(name: SessionProvider['name'], postgresUrl?: string) {
   const { app, url: providerUrl, close } = await listen()
   const provider = new (name === 'mollie' ? FakeMollie : FakeRazorpay)({ baseUrl: providerUrl })
   /** The amounts of the orders whose cart has changed. */
   const amounts = new Map<string, number>()
   /** One payment ID for each run of the handler. */
   const parcels: string[] = []
-  /** The IDs of the forms that a page has received. */
+  /** The IDs of the sessions that a page has received. */
   const handedOut = new Set<string>()
   app.get('/shop/orders/:id', (req, res) => res.json({ amount: amounts.get(req.params.id) ?? AMOUNT, currency: 'eur' }))
   app.post('/shop/parcels/:id', (req, res) => {
@@ -43,13 +43,13 @@ export async function openShop(name: FormProvider['name'], postgresUrl?: string)
     res.status(response.status).json(await response.json())
   })
 
-  const folder = mkdtempSync(join(tmpdir(), 'billonce-forms-'))
+  const folder = mkdtempSync(join(tmpdir(), 'billonce-sessions-'))
   const database = postgresUrl ?? join(folder, 'journal.sqlite')
   const pool = postgresUrl ? new Pool({ connectionString: postgresUrl }) : undefined
   const journal: JournalStore = pool ? postgresJournal({ schema: 'billonce', pool }) : sqliteJournal({ path: database })
-  const forms = { name, credentials: provider.credentials }
+  const sessions = { name, credentials: provider.credentials }
   /** An operator's client, which only inspects and prunes. */
-  const { billing } = createFormCheckout(providerUrl, journal, forms)
+  const { billing } = createSessionCheckout(providerUrl, journal, sessions)
   onTestFinished(async () => {
     await billing.close()
     await journal.close()
@@ -58,16 +58,16 @@ export async function openShop(name: FormProvider['name'], postgresUrl?: string)
     removeTree(folder)
   })
 
-  /** Resolves to a summary, such as `200 succeeded`, `503 checking` or `form order_1`. */
+  /** Resolves to a summary, such as `200 succeeded`, `503 checking` or `session order_1`. */
   const summarize = async (response: Response): Promise<string> => {
     const { status, code, error, nextAction } = await response.json()
     if (status !== 'requires_action') return `${response.status} ${error?.code ?? code ?? status}`
     const id = provider.find(nextAction.url ?? nextAction.data.order_id)?.id ?? 'that the provider does not have'
     handedOut.add(id)
-    return `form ${id}`
+    return `session ${id}`
   }
   const start = async (options: Partial<ServerOptions> = {}) => {
-    const { url, exited, kill } = await startServer({ providerUrl, database, forms, ...options })
+    const { url, exited, kill } = await startServer({ providerUrl, database, sessions, ...options })
     const post = (key: string, { order = ORDER, amount = amounts.get(order) ?? AMOUNT }: Click): Promise<string> =>
       fetch(`${url}/billing/charges`, {
         method: 'POST',
@@ -107,13 +107,16 @@ interface Click {
   readonly amount?: number
 }
 
-/** The tests of a form that was closed for its age and pruned. Pruning is the journal's work, so each journal runs them. */
-export function testPrunedForms(open: () => ReturnType<typeof openShop>): void {
-  async function abandonForm() {
+/**
+ * The tests of a payment session that was closed for its age and pruned. Pruning is the journal's work, so each journal
+ * runs them.
+ */
+export function testPrunedSessions(open: () => ReturnType<typeof openShop>): void {
+  async function abandonSession() {
     const shop = await open()
     const { billing, journal } = shop
     const server = await shop.start()
-    expect(await server.click('click-1')).toMatch(/^form /)
+    expect(await server.click('click-1')).toMatch(/^session /)
     for (const entry of (await journal.list({}, 10)).entries)
       await journal.replace({ ...entry, version: entry.version + 1, namedAtMs: entry.namedAtMs - 34 * DAY_MS })
     await billing.resume()
@@ -124,10 +127,10 @@ export function testPrunedForms(open: () => ReturnType<typeof openShop>): void {
   }
 
   test.each(['sendWebhook', 'find'] as const)(
-    'a pruned form that is paid late ships on %s',
+    'a pruned session that is paid late ships on %s',
     { tags: 'full' },
     async (ask) => {
-      const { provider, parcels, server, listAlerts } = await abandonForm()
+      const { provider, parcels, server, listAlerts } = await abandonSession()
       provider.pay()
       expect(await server[ask]()).toMatch(/succeeded$/)
       expect([await server.sendWebhook(), await server.click('click-2')]).toEqual(['succeeded', '200 succeeded'])
@@ -135,8 +138,8 @@ export function testPrunedForms(open: () => ReturnType<typeof openShop>): void {
     },
   )
 
-  test('a pruned form that is paid with another amount ends as unknown', { tags: 'full' }, async () => {
-    const { provider, parcels, server, listAlerts, listStored } = await abandonForm()
+  test('a pruned session that is paid with another amount ends as unknown', { tags: 'full' }, async () => {
+    const { provider, parcels, server, listAlerts, listStored } = await abandonSession()
     provider.capture(provider.latest, AMOUNT - 100)
 
     expect([await server.sendWebhook(), await server.sendWebhook()]).toEqual(['unknown', 'unknown'])

@@ -1,14 +1,14 @@
-/** Kills a server while it creates a provider's form, and restarts it on its SQLite journal. */
+/** Kills a server while it creates a payment session, and restarts it on its SQLite journal. */
 import { describe, expect, test } from 'vitest'
 import { SOON } from './checkout-setup.ts'
-import { openShop, testPrunedForms } from './sessions-setup.ts'
+import { openShop, testPrunedSessions } from './sessions-setup.ts'
 
 const MOMENTS = ['before the request arrives', 'before the response', 'after the response'] as const
 
 // Mollie has idempotency keys, and Razorpay has none.
 describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
   describe.each(MOMENTS)('killed %s', (moment) => {
-    /** Without keys, the request is not resent. The form that it may have created is lost. */
+    /** Without keys, the request is not resent. The session that it may have created is lost. */
     const isLost = name === 'razorpay' && moment !== 'after the response'
     const tags = moment === 'before the response' && name === 'razorpay' ? [] : ['full']
 
@@ -27,12 +27,12 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
       expect(provider.payments).toHaveLength(moment === 'before the request arrives' ? 0 : 1)
       const server = await shop.start({ callsStart })
 
-      /** She clicks, gets a stored form, and pays in it. */
+      /** The customer clicks, gets a stored session, and pays in it. */
       const finish = async (): Promise<void> => {
         const response = await server.click('click-2')
         const { id } = provider.latest
         const lost = isLost ? ['rejected'] : []
-        expect([response, await listStored()]).toEqual([`form ${id}`, [...lost, `accepted ${id}`]])
+        expect([response, await listStored()]).toEqual([`session ${id}`, [...lost, `accepted ${id}`]])
         expect(provider.payments).toHaveLength(isLost && moment === 'before the response' ? 2 : 1)
 
         provider.pay()
@@ -42,13 +42,13 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
       return { server, listStored, finish }
     }
 
-    test('her repeated try ends, and her next click gets a form', { tags }, async () => {
+    test('a repeated try ends, and the next click gets a session', { tags }, async () => {
       const { server, finish } = await crash(false)
-      expect(await server.click('click-1')).toMatch(isLost ? '422 not-possible' : /^form /)
+      expect(await server.click('click-1')).toMatch(isLost ? '422 not-possible' : /^session /)
       await finish()
     })
 
-    test('a click on another device gets a form', { tags: 'full' }, async () => {
+    test('a click on another device gets a session', { tags: 'full' }, async () => {
       const { finish } = await crash(false)
       await finish()
     })
@@ -60,31 +60,34 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
     })
   })
 
-  describe.each(['before the look-up', "before the look-up's response"])('killed after she has paid, %s', (moment) => {
-    test.each(['start()', 'her return', 'the webhook'])('%s ships once', { tags: 'full' }, async (finder) => {
-      const { provider, parcels, start, listAlerts, listStored } = await openShop(name)
-      const doomed = await start()
-      expect(await doomed.click('click-1')).toMatch(/^form /)
-      const { id } = provider.latest
-      provider.pay()
-      if (moment === 'before the look-up') await doomed.kill()
-      else {
-        provider.onGet = (forward) => doomed.kill().then(forward)
-        await expect(doomed.sendWebhook()).rejects.toThrow('fetch failed')
-        provider.onGet = undefined
-      }
-      expect([parcels, await listStored()]).toEqual([[], [`accepted ${id}`]])
+  describe.each(['before the look-up', "before the look-up's response"])(
+    'killed after the customer has paid, %s',
+    (moment) => {
+      test.each(['start()', 'the return page', 'the webhook'])('%s ships once', { tags: 'full' }, async (finder) => {
+        const { provider, parcels, start, listAlerts, listStored } = await openShop(name)
+        const doomed = await start()
+        expect(await doomed.click('click-1')).toMatch(/^session /)
+        const { id } = provider.latest
+        provider.pay()
+        if (moment === 'before the look-up') await doomed.kill()
+        else {
+          provider.onGet = (forward) => doomed.kill().then(forward)
+          await expect(doomed.sendWebhook()).rejects.toThrow('fetch failed')
+          provider.onGet = undefined
+        }
+        expect([parcels, await listStored()]).toEqual([[], [`accepted ${id}`]])
 
-      const server = await start({ callsStart: finder === 'start()' })
-      if (finder === 'her return') expect(await server.find()).toBe('200 succeeded')
-      if (finder === 'the webhook') expect(await server.sendWebhook()).toBe('succeeded')
-      await expect.poll(() => parcels, SOON).toEqual([id])
-      expect([await server.click('click-2'), await server.sendWebhook()]).toEqual(['200 succeeded', 'succeeded'])
-      expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[id], 1, []])
-    })
-  })
+        const server = await start({ callsStart: finder === 'start()' })
+        if (finder === 'the return page') expect(await server.find()).toBe('200 succeeded')
+        if (finder === 'the webhook') expect(await server.sendWebhook()).toBe('succeeded')
+        await expect.poll(() => parcels, SOON).toEqual([id])
+        expect([await server.click('click-2'), await server.sendWebhook()]).toEqual(['200 succeeded', 'succeeded'])
+        expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[id], 1, []])
+      })
+    },
+  )
 })
 
 describe('on SQLite', () => {
-  testPrunedForms(() => openShop('mollie'))
+  testPrunedSessions(() => openShop('mollie'))
 })

@@ -37,8 +37,8 @@ describe.for([
   { name: 'paystack', createProvider: (): FakeProvider => new FakePaystack({ secret: 'paystack-secret' }) },
   { name: 'razorpay', createProvider: (): FakeProvider => new FakeRazorpay() },
 ] as const)("the guide's shop at $name", ({ name, createProvider }) => {
-  /** She opens a form, and leaves the shop's page. */
-  async function openForm() {
+  /** The customer opens a payment session, and leaves the shop's page. */
+  async function openSession() {
     const provider = createProvider()
     const shop = await startShop(provider, SHOPS[name])
     const click = async (): Promise<void> => {
@@ -53,7 +53,7 @@ describe.for([
   }
 
   test('ships at the webhook after a failed attempt, and once', async () => {
-    const { provider, shop, notify } = await openForm()
+    const { provider, shop, notify } = await openSession()
     provider.failAttempt()
 
     await notify()
@@ -66,14 +66,14 @@ describe.for([
   })
 
   test('ships without a return or a webhook', async () => {
-    const { provider, shop } = await openForm()
+    const { provider, shop } = await openSession()
     provider.pay()
     await advanceTime(2 * MINUTE_MS)
     await expectShippedOnce(shop)
   })
 
   test('asks for the event again while look-ups fail', async () => {
-    const { provider, shop, notify } = await openForm()
+    const { provider, shop, notify } = await openSession()
     provider.pay()
     provider.onGet = respondWith(503)
 
@@ -86,29 +86,29 @@ describe.for([
   })
 
   test('holds the payment for an order that was canceled meanwhile', async () => {
-    const { provider, shop, notify } = await openForm()
+    const { provider, shop, notify } = await openSession()
     shop.updateOrder('canceled = true')
     provider.pay()
     await notify()
     expect(shop).toMatchObject({ parcels: [], reviews: [provider.latest.id] })
   })
 
-  test("holds a second payment in the old price's form", async () => {
-    const { provider, shop, click, notify } = await openForm()
+  test("holds a second payment in the old price's session", async () => {
+    const { provider, shop, click, notify } = await openSession()
     const old = provider.latest
     shop.updateOrder('amount = 2500')
 
     await click()
-    for (const form of [provider.latest, old]) {
-      provider.pay(form)
-      await notify(form)
+    for (const session of [provider.latest, old]) {
+      provider.pay(session)
+      await notify(session)
     }
     expect(shop).toMatchObject({ parcels: [ORDER], reviews: [old.id] })
     expect(await settled(findAlerts(shop.billing))).toMatchObject([{ reason: 'paid-twice' }])
   })
 
-  test('makes another form after a lost response', async () => {
-    const { provider, shop, click, notify } = await openForm()
+  test('makes another session after a lost response', async () => {
+    const { provider, shop, click, notify } = await openSession()
     shop.updateOrder('amount = 2500')
     provider.nextPosts.push(loseResponse)
 
@@ -121,7 +121,7 @@ describe.for([
   })
 
   test('reports a payment after the journal was lost', async () => {
-    const { provider, notify } = await openForm()
+    const { provider, notify } = await openSession()
     const restored = await startShop(provider, SHOPS[name])
     provider.pay()
     expect(await notify(provider.latest, restored)).toBe(200)
@@ -134,7 +134,7 @@ describe("Razorpay's webhook", () => {
     ['no order ID', {}],
     ['a numeric order ID', { order_id: 991 }],
     ['an unknown order', { order_id: 'other' }],
-    ['an order that has another form', { order_id: ORDER }],
+    ['an order that has another session', { order_id: ORDER }],
   ] as const)('reports a payment that older code began, with %s', async ([, notes]) => {
     const provider = new FakeRazorpay()
     const shop = await startShop(provider, SHOPS.razorpay)

@@ -72,7 +72,7 @@ test('each order is charged once, and the page says what is true', async () => {
   const show = (order: string, amount: number): void =>
     root.render(createElement(OrderPage, { key: order, order, amount }))
   const open = async (order: string, total: number, shown = total): Promise<void> => {
-    await shop.pass(DAY_MS)
+    await shop.advanceTime(DAY_MS)
     await shop.query("INSERT INTO orders VALUES ($1, 'anna', $2)", [order, total])
     show(order, shown)
     await expectText("hasn't been paid yet")
@@ -113,9 +113,9 @@ test('each order is charged once, and the page says what is true', async () => {
   fake.faults.add(status(503))
   pay()
   await expectText("We're checking your payment")
-  await shop.pass(HOUR_MS)
+  await shop.advanceTime(HOUR_MS)
   fake.faults.clear()
-  await shop.pass(HOUR_MS)
+  await shop.advanceTime(HOUR_MS)
   await expectText("hasn't been paid yet")
   expect(fake.ledger.charges).toHaveLength(3)
   pay()
@@ -134,7 +134,7 @@ test('each order is charged once, and the page says what is true', async () => {
   show('of-another-user', 7000)
   await expectText("can't find this order")
   expect(fake.answerCheck(link, 'yes').status).toBe('succeeded')
-  await shop.pass(HOUR_MS)
+  await shop.advanceTime(HOUR_MS)
 
   const paid = [1000, 2000, 3000, 4000, 6000]
   expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual(paid)
@@ -145,7 +145,7 @@ test('each order is charged once, and the page says what is true', async () => {
   // The journal is lost, and Stripe has forgotten the idempotency keys.
   await shop.query('DROP SCHEMA billonce CASCADE')
   await shop.restart()
-  await shop.pass(40 * DAY_MS)
+  await shop.advanceTime(40 * DAY_MS)
   const again = { method: 'POST', headers, body: JSON.stringify(onPhone) }
   expect(await (await shop.run(fetch('https://shop.example/billing/charges', again))).json()).toMatchObject({
     status: 'succeeded',

@@ -31,7 +31,7 @@ test('each paid pack is granted once, without a webhook or a visit', async () =>
 
   // A lost webhook.
   await pay('anna')
-  await shop.pass(10 * MINUTE_MS)
+  await shop.advanceTime(10 * MINUTE_MS)
   expect(await getAvailable('anna')).toBe(100_000)
 
   // A kill during the click, and another after the payment.
@@ -41,16 +41,16 @@ test('each paid pack is granted once, without a webhook or a visit', async () =>
   await shop.restart()
   await pay('anna')
   await shop.restart()
-  await shop.pass(10 * MINUTE_MS)
+  await shop.advanceTime(10 * MINUTE_MS)
   expect(await getAvailable('anna')).toBe(200_000)
 
   // An hour of errors, for a customer who has just paid and one who has just clicked.
   await pay('ben')
   fake.faults.add(status(503))
   expect((await shop.run(click('carl'))).message).toMatch(/try again/i)
-  await shop.pass(HOUR_MS)
+  await shop.advanceTime(HOUR_MS)
   fake.faults.clear()
-  await shop.pass(HOUR_MS)
+  await shop.advanceTime(HOUR_MS)
   expect(await getAvailable('ben')).toBe(100_000)
 
   // A wrong price.

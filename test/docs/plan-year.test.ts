@@ -68,7 +68,7 @@ async function openSaas(code = joinGuides()) {
   const getCredits = async (user: string) => (await saas.run(saas.exports.credits.balance(user))).available
   /** Skips time in steps, since a process that sleeps for 30 days loses events. */
   const passUntil = async (atMs: number) => {
-    while (Date.now() < atMs) await saas.pass(Math.min(atMs - Date.now(), 20 * DAY_MS))
+    while (Date.now() < atMs) await saas.advanceTime(Math.min(atMs - Date.now(), 20 * DAY_MS))
   }
   return {
     fake,
@@ -101,7 +101,7 @@ async function openSaas(code = joinGuides()) {
 test.each(isLong ? ['lost', 'doubled'] : ['lost'])('a year of changes and reversals, webhooks %s', async (webhooks) => {
   const { fake, saas, subscribe, payPack, change, goToDay, passUntil, getState, getPayment } = await openSaas()
   const expectState = async (...state: unknown[]) => {
-    await (webhooks === 'lost' ? saas.pass(HOUR_MS) : saas.deliverWebhooks())
+    await (webhooks === 'lost' ? saas.advanceTime(HOUR_MS) : saas.deliverWebhooks())
     expect(await getState('anna')).toEqual(state)
   }
   const goToMonth = (month: number, days = 0) => passUntil(Date.UTC(2030, 3 + month, 1 + days))

@@ -64,7 +64,7 @@ test('each pack is paid once and granted once, and the customer reads what is tr
   expect(await readThanks('anna', url)).toContain('Your payment has been received')
   expect(await readThanks('ben', url)).toBe('404 Not Found')
   expect(await shop.run(shop.visit('ben', 'POST', '/buy/pack:anna:2'))).toBe('404 Not Found')
-  await shop.pass(DAY_MS)
+  await shop.advanceTime(DAY_MS)
   expect(await shop.run(oldTab())).toMatch(/already/)
 
   // A kill.
@@ -74,7 +74,7 @@ test('each pack is paid once and granted once, and the customer reads what is tr
   await shop.restart()
   fake.paySession(await shop.run(second()))
   await shop.deliverWebhooks()
-  await shop.pass(DAY_MS)
+  await shop.advanceTime(DAY_MS)
 
   // An hour of errors, for a customer who has just paid and one who has just clicked.
   const [paidUrl, carlsTab] = [await shop.run((await openTab('ben'))()), await openTab('carl')]
@@ -82,20 +82,20 @@ test('each pack is paid once and granted once, and the customer reads what is tr
   fake.faults.add(status(503))
   expect(await readThanks('ben', paidUrl)).toContain("We're checking your payment")
   expect(await shop.run(carlsTab())).toMatch(/try again/i)
-  await shop.pass(HOUR_MS)
+  await shop.advanceTime(HOUR_MS)
   fake.faults.clear()
   expect(await readThanks('ben', paidUrl)).toContain('Your payment has been received')
 
   // A lost webhook, of a customer who never returns.
   fake.paySession(await shop.run(carlsTab()))
-  await shop.pass(DAY_MS)
+  await shop.advanceTime(DAY_MS)
   const bought = ['pack:anna:1', 'pack:anna:2', 'pack:ben:1', 'pack:carl:1']
   expect(await listPurchases()).toEqual(bought)
 
   // A lost journal, long after Stripe has forgotten the idempotency keys.
   await shop.query('DROP SCHEMA billonce CASCADE')
   await shop.restart()
-  await shop.pass(40 * DAY_MS)
+  await shop.advanceTime(40 * DAY_MS)
   shop.errors.length = 0
   expect(await shop.run(oldTab())).toMatch(/already/)
   expect(shop.errors).toEqual([])
@@ -138,7 +138,7 @@ test('the last seat is sold once, and no failure keeps it forever', { tags: 'ful
   await shop.query('INSERT INTO seats VALUES (1), (2)')
   const click = async (user: string): Promise<string> => await shop.run((await openTab(user))())
   const passDeadline = async (): Promise<void> => {
-    await shop.pass(31 * MINUTE_MS)
+    await shop.advanceTime(31 * MINUTE_MS)
     await shop.run(shop.exports.releaseOverdue())
   }
 
@@ -159,7 +159,7 @@ test('the last seat is sold once, and no failure keeps it forever', { tags: 'ful
   // An abandoned page can no longer be paid.
   const oldTab = await openTab('carl')
   const abandoned = await shop.run(oldTab())
-  await shop.pass(10 * MINUTE_MS)
+  await shop.advanceTime(10 * MINUTE_MS)
   await shop.run(shop.exports.releaseOverdue())
   expect(await click('dora')).toBe('Sold out.')
   await passDeadline()

@@ -222,7 +222,7 @@ export class Guide<Exports = object> {
   }
 
   /** Skips all but the last two minutes, in which the background work runs. */
-  async pass(ms: number): Promise<void> {
+  async advanceTime(ms: number): Promise<void> {
     await this.#waitUntilIdle()
     vi.setSystemTime(Date.now() + ms - 2 * MINUTE_MS)
     await this.#advance(MINUTE_MS)

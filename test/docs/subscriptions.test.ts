@@ -46,7 +46,7 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(await getPrices('anna')).toEqual(['price_pro'])
   expect(await readThanks('anna', pro)).toContain('Your payment has been received')
   expect(await readThanks('ben', pro)).toBe('404 Not Found')
-  await saas.pass(DAY_MS)
+  await saas.advanceTime(DAY_MS)
   expect(await click('anna', 'team')).toMatch(/already/)
 
   // Two kills. Then the webhooks are lost, and the user never returns.
@@ -58,7 +58,7 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   const bens = await click('ben')
   fake.paySession(bens)
   saas.loseWebhooks()
-  await saas.pass(DAY_MS)
+  await saas.advanceTime(DAY_MS)
   expect(await getPrices('ben')).toEqual(['price_pro'])
 
   // An hour of errors, for a new user and for a subscriber. Stripe stores the first under its idempotency key.
@@ -66,19 +66,19 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   expect(await click('carl')).toMatch(/try again/i)
   fake.faults.add(status(503))
   for (const user of ['carl', 'ben']) expect(await click(user)).toMatch(/try again/i)
-  await saas.pass(HOUR_MS)
+  await saas.advanceTime(HOUR_MS)
   fake.faults.clear()
   expect(await click('carl')).toMatch(SESSION_URL)
 
   // A renewal and a cancellation are lost. The user signs up again before the sweep finds them.
-  await saas.pass(28 * DAY_MS)
+  await saas.advanceTime(28 * DAY_MS)
   fake.renew(getSubscription(pro))
   fake.cancelSubscription(getSubscription(pro))
   saas.loseWebhooks()
   const team = await click('anna', 'team')
   fake.paySession(team)
   await saas.deliverWebhooks()
-  await saas.pass(HOUR_MS)
+  await saas.advanceTime(HOUR_MS)
   expect(await getPrices('anna')).toEqual(['price_team'])
 
   // A failed renewal keeps the plan while Stripe retries.
@@ -131,11 +131,11 @@ test.each([{}, ...(isLong ? OTHER_BEHAVIORS : [])])(
     expect(await readThanks('anna', url)).not.toContain('Thank you')
     expect(await click('anna')).not.toMatch(SESSION_URL)
 
-    await saas.pass(4 * DAY_MS)
+    await saas.advanceTime(4 * DAY_MS)
     fake.settle(fake.invoiceIntent(fake.ledger.invoices[0]?.id ?? '')?.id ?? '', 'failed')
     // The process dies in onFailed, which then runs again.
     saas.killAfter(/subscriptions\/sub_/)
-    await saas.pass(2 * DAY_MS)
+    await saas.advanceTime(2 * DAY_MS)
     expect(fake.subscription(getSubscription(url)).status).toBe('canceled')
     await saas.restart()
     expect(await getPrices('anna')).toEqual([])

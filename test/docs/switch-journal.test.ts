@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import pg from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
-import { linkTo, openFormShop } from '../backend/checkout/session-shop.ts'
+import { linkTo, openSessionShop } from '../backend/checkout/session-shop.ts'
 import { createTry, ORDER, summarize } from '../backend/checkout/shop.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { removeTree } from '../support/files.ts'
@@ -44,7 +44,7 @@ test.for([
   onTestFinished(() => removeTree(folder))
   const [path, backup] = [join(folder, 'journal.sqlite'), join(folder, 'old.sqlite')]
   const file = sqliteJournal({ path })
-  const old = openFormShop({ journal: file })
+  const old = openSessionShop({ journal: file })
   for (const [index, amount] of [4000, 5000].entries()) {
     old.order.amount = amount
     expect(await summarize(old.routes.handle(createTry('hosted', { key: amount, amount })))).toBe(linkTo(index + 1))
@@ -60,9 +60,9 @@ test.for([
     await runBlock('docs/journals.md', 'copyEntries', scope, 'copyEntries(backup, journal)')
   expect((await journal.list({}, 10)).entries).toEqual(entries)
 
-  const shop = openFormShop({ journal }, {}, old.provider)
+  const shop = openSessionShop({ journal }, {}, old.provider)
   shop.provider.set(2, 'paid')
   await shop.routes.refresh(ORDER)
-  expect(shop.parcels).toEqual(['form-2'])
-  expect(shop.provider.forms).toHaveLength(2)
+  expect(shop.parcels).toEqual(['session-2'])
+  expect(shop.provider.sessions).toHaveLength(2)
 })

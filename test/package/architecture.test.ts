@@ -139,7 +139,7 @@ test('the command line imports only subpaths and the state decoders of the Strip
   expect(findViolations(['cli/'], isAllowed)).toEqual([])
 })
 
-test('the journal cannot send, the receiver cannot store, and the model can do neither', () => {
+test('the journal cannot send, the API client cannot store, and the model can do neither', () => {
   const model = ['core/model/', 'core/errors.ts']
   const shared = [...model, 'core/async.ts', 'core/backoff.ts', 'core/events.ts', 'core/runtime']
   expect(findViolations(['core/model/'], (to) => isIn(to, model))).toEqual([])

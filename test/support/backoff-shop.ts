@@ -7,7 +7,7 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 
 const PRICE = { amount: 50_000, currency: 'inr' }
 
-export type Form = JournalEntry & { readonly state: 'accepted' }
+export type Session = JournalEntry & { readonly state: 'accepted' }
 
 /** Every session stays unpaid. `lookUps` has the IDs that the provider was asked about. */
 export function openShop(journal: JournalStore): { billing: BillingClient; lookUps: string[] } {
@@ -28,7 +28,7 @@ export function openShop(journal: JournalStore): { billing: BillingClient; lookU
 }
 
 /** Returns a function that builds copies of the entry that a real click and one look-up have stored. */
-export async function createFormBuilder(): Promise<(id: string, ageMs: number, sinceLookUpMs: number) => Form> {
+export async function createSessionBuilder(): Promise<(id: string, ageMs: number, sinceLookUpMs: number) => Session> {
   const journal = memoryJournal()
   const { billing } = openShop(journal)
   await checkoutRoutes(billing, { order: () => PRICE }).handle(
@@ -40,21 +40,21 @@ export async function createFormBuilder(): Promise<(id: string, ageMs: number, s
   )
   await billing.resume()
 
-  const [form] = (await journal.list({}, 1)).entries
+  const [session] = (await journal.list({}, 1)).entries
   await billing.close()
-  assert.ok(form?.state === 'accepted' && form.notes?.unpaidAtMs)
+  assert.ok(session?.state === 'accepted' && session.notes?.unpaidAtMs)
 
   return (id, ageMs, sinceLookUpMs) => ({
-    ...form,
-    key: `${form.key}-${id}` as Form['key'],
-    operationId: id as Form['operationId'],
-    receipt: { ...form.receipt, id, reply: { ...form.receipt.reply, id } },
+    ...session,
+    key: `${session.key}-${id}` as Session['key'],
+    operationId: id as Session['operationId'],
+    receipt: { ...session.receipt, id, reply: { ...session.receipt.reply, id } },
     namedAtMs: Date.now() - ageMs,
-    notes: { ...form.notes, unpaidAtMs: Date.now() - sinceLookUpMs },
+    notes: { ...session.notes, unpaidAtMs: Date.now() - sinceLookUpMs },
   })
 }
 
 /** Only the journal's own `list` gets the hint. */
-export function ignoreRestingHint(journal: JournalStore): JournalStore {
+export function ignoreBackoffHint(journal: JournalStore): JournalStore {
   return { ...journal, list: (...args) => journal.list(...args) }
 }

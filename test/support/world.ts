@@ -84,7 +84,7 @@ export function failWhileOffline(working: typeof fetch): typeof fetch {
 
 /** Records a manual check that an operation rejected here did not take effect anywhere else. */
 export async function recordNotApplied(billing: BillingClient, ref: OperationRef): Promise<void> {
-  const decision = { source: 'decision', by: 'Ada', why: 'not at the receiver', found: 'not-applied' } as const
+  const decision = { source: 'decision', by: 'Ada', why: 'not at the server', found: 'not-applied' } as const
   await settled(recordEvidence(billing, ref, decision))
 }
 

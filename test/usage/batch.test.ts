@@ -24,16 +24,16 @@ interface BatchWorld extends World {
 }
 
 function setUpBatches(
-  receiverOptions: ReceiverOptions = {},
+  apiOptions: ReceiverOptions = {},
   client: Partial<BillingClientOptions> = {},
   options: BatchOptions & { between?: (fakeApi: Receiver) => typeof fetch } = {},
 ): BatchWorld {
   const { between, ...batchOptions } = options
-  const atReceiver: typeof fetch = async (input, init) =>
+  const sendToServer: typeof fetch = async (input, init) =>
     await (between?.(world.fakeApi) ?? world.fakeApi.fetch)(input, init)
-  const inBatches = fetchInBatches(standardBatches(), { ...batchOptions, fetch: atReceiver })
+  const inBatches = fetchInBatches(standardBatches(), { ...batchOptions, fetch: sendToServer })
   const own = { fetch: inBatches, concurrency: 100, ...client }
-  const world: World = setUp({ fakeApi: receiverOptions, client: own })
+  const world: World = setUp({ fakeApi: apiOptions, client: own })
   const { fakeApi, anotherClient } = world
   return {
     ...world,
@@ -161,9 +161,9 @@ test.each<[what: string, fault: Fault]>([
 test('matches item responses by key, and ignores those without one', async () => {
   for (const isNamed of [true, false]) {
     const between =
-      (atReceiver: Receiver): typeof fetch =>
+      (server: Receiver): typeof fetch =>
       async (input, init) => {
-        const reply = (await (await atReceiver.fetch(input, init)).json()) as { items?: { key: string }[] }
+        const reply = (await (await server.fetch(input, init)).json()) as { items?: { key: string }[] }
         const items = reply.items?.toReversed().map(({ key, ...rest }) => (isNamed ? { key, ...rest } : rest))
         return Response.json(items ? { items } : reply)
       }

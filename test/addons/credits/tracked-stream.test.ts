@@ -7,7 +7,7 @@ import { MemoryLedger } from './memory-ledger.ts'
 
 const TIMEOUT_MS = 300_000
 const HOLD = { kind: 'hold', operationId: 'job', max: 1000, timeoutMs: TIMEOUT_MS } as const
-const pass = (ms: number) => vi.advanceTimersByTimeAsync(ms)
+const advanceTime = (ms: number) => vi.advanceTimersByTimeAsync(ms)
 
 beforeEach(() => void vi.useFakeTimers({ now: 0 }))
 afterEach(() => void vi.useRealTimers())
@@ -45,9 +45,9 @@ test.each([
 ])('keeps the hold while the source is silent %s', async (_, costs, pauseMs) => {
   const { reader, send, database, getBalance } = setUp()
   await send(...costs)
-  await pass(pauseMs)
+  await advanceTime(pauseMs)
   void reader.read()
-  await pass(10 * TIMEOUT_MS)
+  await advanceTime(10 * TIMEOUT_MS)
   expect(database.calls).toBeLessThanOrEqual(32)
   expect(await getBalance()).toMatchObject({ held: 1000 })
 })
@@ -55,9 +55,9 @@ test.each([
 test('lets the hold time out if the consumer stops reading after a silence', async () => {
   const { source, reader, getBalance } = setUp()
   void reader.read()
-  await pass(TIMEOUT_MS / 2)
+  await advanceTime(TIMEOUT_MS / 2)
   source.enqueue(10)
-  await pass(2 * TIMEOUT_MS)
+  await advanceTime(2 * TIMEOUT_MS)
   expect(await getBalance()).toMatchObject({ available: 990, held: 0 })
 })
 
@@ -65,7 +65,7 @@ test('stops renewing a hold that was released', async () => {
   const { hold, reader } = setUp()
   void reader.read()
   await hold.release()
-  await pass(TIMEOUT_MS)
+  await advanceTime(TIMEOUT_MS)
   expect(vi.getTimerCount()).toBe(0)
 })
 
@@ -79,9 +79,9 @@ test.each(['close', 'error', 'cancel'] as const)(
     await send(900)
     if (end !== 'cancel') source[end]()
     const balance = (end === 'cancel' ? reader.cancel() : reader.read()).then(getBalance, getBalance)
-    await pass(5000)
+    await advanceTime(5000)
     database.isDown = false
-    await pass(2000)
+    await advanceTime(2000)
     expect(await balance).toMatchObject({ available: 100, held: 0 })
   },
 )
@@ -96,9 +96,9 @@ test.each([
   source.close()
   void reader.read()
 
-  await pass(1000)
+  await advanceTime(1000)
   database.isDown = false
-  await pass(2000)
+  await advanceTime(2000)
   expect(await getBalance()).toMatchObject({ held })
   expect(onError).toHaveBeenCalledTimes(1)
 })
@@ -113,12 +113,12 @@ test.each([
   database.isDown = true
   source.close()
   const ending = reader.read()
-  await pass(10_000)
+  await advanceTime(10_000)
   expect(await ending).toMatchObject({ done: true })
 
-  await pass(ms - 10_000)
+  await advanceTime(ms - 10_000)
   database.isDown = false
-  await pass(2000)
+  await advanceTime(2000)
   expect(await getBalance()).toMatchObject(balance)
   expect(onError).toHaveBeenCalledTimes(errors)
 })

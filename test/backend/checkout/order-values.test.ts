@@ -1,4 +1,4 @@
-/** What `order` returns often comes straight from a database, and what the page sends from the shopper. */
+/** What `order` returns often comes straight from a database, and what the page sends from the customer. */
 import { paymentMessages } from 'billonce/browser'
 import { expect, test } from 'vitest'
 import { respondWith } from '../../support/providers/index.ts'
@@ -116,7 +116,7 @@ test.each(['ok-\u0085', 'ok-\u007f', 'ok-\ud800', `ok-${'ë'.repeat(8191)}`])('r
   expect(await openShop().pay(token)).toBe('400 no-card')
 })
 
-test('after a 429, the page tells her to try again, which works', async () => {
+test('after a 429, the page tells the customer to try again, which works', async () => {
   const { pay, provider } = openShop()
   provider.nextPosts.push(respondWith(429))
   expect([await pay('ok-1'), await pay('ok-2')]).toEqual(['422 not-possible', PAID])

@@ -1,11 +1,11 @@
-/** A shop with `checkoutRoutes` at a fake provider whose forms have no keys, and never expire by themselves. */
+/** A shop with `checkoutRoutes` at a fake provider whose payment sessions have no keys and no expiry. */
 import { apiDialect } from 'billonce'
 import type { ApiDialectOptions, ApiWrite, BillingClientOptions } from 'billonce'
 import type { CheckoutRoutesOptions } from 'billonce/checkout'
 import type { Fault } from '../../support/providers/index.ts'
 import { openShop } from './shop.ts'
 
-export interface Form {
+export interface Session {
   readonly id: string
   readonly order: string
   readonly atMs: number
@@ -14,18 +14,18 @@ export interface Form {
   status: 'open' | 'processing' | 'paid' | 'expired' | 'failed'
 }
 
-export class FormProvider {
-  readonly forms: Form[] = []
-  /** The body of each request for a form, and the ID of each look-up. */
+export class SessionProvider {
+  readonly sessions: Session[] = []
+  /** The body of each request for a session, and the ID of each look-up. */
   readonly posts: string[] = []
   readonly gets: string[] = []
   readonly nextPosts: Fault[] = []
   onPost: Fault | undefined
   onGet: ((forward: () => Response, id: string) => ReturnType<Fault>) | undefined
 
-  /** Changes a form, by its number from 1. */
-  set(number: number, status: Form['status'], fields: Partial<Form> = {}): void {
-    Object.assign(this.forms[number - 1]!, { status }, fields)
+  /** Changes a session, by its number from 1. */
+  set(number: number, status: Session['status'], fields: Partial<Session> = {}): void {
+    Object.assign(this.sessions[number - 1]!, { status }, fields)
   }
 
   readonly fetch: typeof fetch = async (url, init) => {
@@ -38,29 +38,29 @@ export class FormProvider {
     const id = (url as string).split('/').at(-1)!
     this.gets.push(id)
     // Only the first response has the link.
-    const find = (): Response => Response.json(this.forms.find((form) => form.id === id))
+    const find = (): Response => Response.json(this.sessions.find((session) => session.id === id))
     return this.onGet ? await this.onGet(find, id) : find()
   }
 
   #create(body: string): Response {
     const { order, amount, currency } = JSON.parse(body)
-    const form: Form = {
-      id: `form-${this.forms.length + 1}`,
+    const session: Session = {
+      id: `session-${this.sessions.length + 1}`,
       order,
       atMs: Date.now(),
       amount,
       currency,
       status: 'open',
     }
-    this.forms.push(form)
-    return Response.json({ ...form, link: `https://pay.test/${form.id}` })
+    this.sessions.push(session)
+    return Response.json({ ...session, link: `https://pay.test/${session.id}` })
   }
 }
 
-export function describeForms(options: Partial<ApiDialectOptions> = {}, write: ApiWrite = {}): ApiDialectOptions {
+export function describeSessions(options: Partial<ApiDialectOptions> = {}, write: ApiWrite = {}): ApiDialectOptions {
   const charge: ApiWrite = {
-    path: '/forms',
-    statusPath: '/forms/{id}',
+    path: '/sessions',
+    statusPath: '/sessions/{id}',
     hosted: true,
     body: (params, { operationId }) => ({ ...params, order: operationId }),
     read({ json: { id, status, amount, currency, link } }) {
@@ -72,17 +72,17 @@ export function describeForms(options: Partial<ApiDialectOptions> = {}, write: A
     },
     ...write,
   }
-  return { name: 'forms', key: 'none', writes: { charge }, ...options }
+  return { name: 'sessions', key: 'none', writes: { charge }, ...options }
 }
 
-export const formDialect = (...args: Parameters<typeof describeForms>) => apiDialect(describeForms(...args))
+export const sessionDialect = (...args: Parameters<typeof describeSessions>) => apiDialect(describeSessions(...args))
 
-export function openFormShop(
+export function openSessionShop(
   client: Partial<BillingClientOptions> = {},
   more: Partial<CheckoutRoutesOptions> = {},
-  provider = new FormProvider(),
+  provider = new SessionProvider(),
 ) {
-  const shop = openShop({ dialect: formDialect(), fetch: provider.fetch, ...client }, more)
+  const shop = openShop({ dialect: sessionDialect(), fetch: provider.fetch, ...client }, more)
   let clicks = 0
   /** Sets the cart's price, and clicks Pay on a page that shows it. */
   const click = (amount = shop.order.amount, currency = shop.order.currency): Promise<string> => {
@@ -93,4 +93,4 @@ export function openFormShop(
   return { ...shop, provider, click }
 }
 
-export const linkTo = (number: number): string => `200 requires_action https://pay.test/form-${number}`
+export const linkTo = (number: number): string => `200 requires_action https://pay.test/session-${number}`

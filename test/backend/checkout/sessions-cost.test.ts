@@ -1,6 +1,6 @@
 /**
- * What abandoned forms cost, in virtual time. These tests abandon one form a day, and multiply by 100. `./dev bench sessions`
- * also runs 100 a day, to check that the count scales.
+ * What abandoned payment sessions cost, in virtual time. These tests abandon one a day, and multiply by 100.
+ * `./dev bench sessions` also runs 100 a day, to check that the count scales.
  */
 // @module-tag full
 import { describe, expect, test } from 'vitest'
@@ -10,7 +10,7 @@ import type { Counts, Host } from '../../../bench/sessions-shop.ts'
 const MAX_HOURS_TO_SHIP: Record<Host, number> = { 'start()': 6, 'cron job': 4.1 }
 
 async function expectLowCost(host: Host, days: number): Promise<Counts> {
-  const counts = await simulateShop({ host, days, formsADay: 1 })
+  const counts = await simulateShop({ host, days, sessionsADay: 1 })
   expect(Math.max(...counts.requests) * 100).toBeLessThan(25_000)
   expect(counts.alerts).toEqual([])
   expect(Math.max(...counts.open)).toBeLessThanOrEqual(35)
@@ -25,27 +25,27 @@ describe.each(HOSTS)('%s', (host) => {
   // Even an idle start() polls its journal, which makes its days slow to simulate.
   const tags = host === 'start()' ? ['full'] : []
 
-  test('a purchase in a form makes one POST and at most three look-ups', async () => {
-    const { purchase } = await simulateShop({ host, days: 1, formsADay: 1 })
+  test('a purchase in a session makes one POST and at most three look-ups', async () => {
+    const { purchase } = await simulateShop({ host, days: 1, sessionsADay: 1 })
     expect(purchase).toMatchObject({ posts: 1, parcels: 1 })
     expect(purchase.lookUps).toBeLessThanOrEqual(3)
   })
 
-  test(`ships a ten-day-old form within ${MAX_HOURS_TO_SHIP[host]} hours of its payment`, { tags }, async () => {
-    const { alerts, shippedAfterMs } = await simulateShop({ host, days: 12, formsADay: 1, paidAtAges: [10, 10, 10] })
+  test(`ships a ten-day-old session within ${MAX_HOURS_TO_SHIP[host]} hours of its payment`, { tags }, async () => {
+    const { alerts, shippedAfterMs } = await simulateShop({ host, days: 12, sessionsADay: 1, paidAtAges: [10, 10, 10] })
     expect([shippedAfterMs.length, alerts]).toEqual([3, []])
     expect(Math.max(...shippedAfterMs) / HOUR_MS).toBeLessThan(MAX_HOURS_TO_SHIP[host])
   })
 
-  test('abandoned forms stay cheap, and the third month has no more open ones than the second', async () => {
+  test('abandoned sessions stay cheap, and the third month has no more open ones than the second', async () => {
     expectNoGrowth(await expectLowCost(host, 90))
   })
 
-  test('abandoned forms stay cheap for a year', { tags: 'long' }, async () => {
+  test('abandoned sessions stay cheap for a year', { tags: 'long' }, async () => {
     expectNoGrowth(await expectLowCost(host, 365))
   })
 })
 
-test('100 abandoned forms a day cost a cron job under 25,000 requests a day, and raise no alert', async () => {
+test('100 abandoned sessions a day cost a cron job under 25,000 requests a day, and raise no alert', async () => {
   await expectLowCost('cron job', 37)
 })

@@ -13,7 +13,7 @@ import { loseRequest, loseResponse, respondWith } from '../../support/providers/
 import type { Fault } from '../../support/providers/index.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../../support/releases.ts'
 import { advanceTime, settled, listAllEntries, virtualTime } from '../../support/world.ts'
-import { describeForms, formDialect, linkTo, openFormShop } from './session-shop.ts'
+import { describeSessions, sessionDialect, linkTo, openSessionShop } from './session-shop.ts'
 import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
 
 virtualTime()
@@ -24,12 +24,12 @@ const NOT_POSSIBLE = '422 not-possible'
 const hang: Fault = () => new Promise(() => {})
 const skip = (ms: number): void => void vi.setSystemTime(Date.now() + ms)
 const withData = (data: (id: string) => unknown) => {
-  const { read } = describeForms().writes.charge!
-  return formDialect(
+  const { read } = describeSessions().writes.charge!
+  return sessionDialect(
     {},
-    { read: (response) => (response.json.status === 'open' ? toForm(response.json.id) : read!(response)) },
+    { read: (response) => (response.json.status === 'open' ? toSession(response.json.id) : read!(response)) },
   )
-  function toForm(id: string) {
+  function toSession(id: string) {
     return { status: 'requires-action', id, data: data(id) } as const
   }
 }
@@ -39,15 +39,17 @@ describe('a hosted route', () => {
     [{ statusPath: undefined }, /hosted needs statusPath/],
     [{ hosted: 'yes' as never }, /hosted must be true or false/],
   ])('throws for %o', (write, message) => {
-    expect(() => formDialect({}, write)).toThrow(message)
+    expect(() => sessionDialect({}, write)).toThrow(message)
   })
 
   test('is only for charges', () => {
-    expect(() => formDialect({ writes: { usage: { hosted: true, statusPath: '/{id}' } } })).toThrow(/only for charge/)
+    expect(() => sessionDialect({ writes: { usage: { hosted: true, statusPath: '/{id}' } } })).toThrow(
+      /only for charge/,
+    )
   })
 
   test('refuses a card token, from a page and from a call', async () => {
-    const { billing, pay, provider, readLog } = openFormShop()
+    const { billing, pay, provider, readLog } = openSessionShop()
     expect(await pay('tok_1')).toBe(NOT_POSSIBLE)
     expect(readLog()).toContain('paymentMethod is not accepted')
     const charging = billing.charge({ amount: 1, currency: 'eur', paymentMethod: 'hosted' }, { operationId: 'a' })
@@ -56,7 +58,7 @@ describe('a hosted route', () => {
   })
 
   test('gives a plain charge an ordinary accepted write, with its whole data', async () => {
-    const { billing, provider } = openFormShop({ dialect: withData(() => ({ client_secret: 's' })) })
+    const { billing, provider } = openSessionShop({ dialect: withData(() => ({ client_secret: 's' })) })
     const charge = (operationId: string) => settled(billing.charge({ amount: 1, currency: 'eur' }, { operationId }))
     await charge('a')
     skip(40 * DAY_MS)
@@ -66,16 +68,16 @@ describe('a hosted route', () => {
   })
 })
 
-describe('a form', () => {
+describe('a payment session', () => {
   test('that is processing from its first response stays so while look-ups fail', async () => {
-    const { ask, click, provider } = openFormShop()
-    provider.nextPosts.push(() => Response.json({ id: 'form-1', status: 'processing' }))
+    const { ask, click, provider } = openSessionShop()
+    provider.nextPosts.push(() => Response.json({ id: 'session-1', status: 'processing' }))
     provider.onGet = respondWith(500)
     expect([await click(), await ask()]).toEqual(['200 processing', '200 processing'])
   })
 
   test('allows a plain charge no next revision while it is open', async () => {
-    const { billing, click, provider } = openFormShop()
+    const { billing, click, provider } = openSessionShop()
     await click()
     const next = billing.charge({ amount: 4000, currency: 'eur' }, { operationId: ORDER, revision: 2 })
     await expect(settled(next)).rejects.toMatchObject({ reason: 'earlier-revision-open' })
@@ -83,7 +85,7 @@ describe('a form', () => {
   })
 
   test('is one request without the word "hosted", is the same on every device, and ships once paid', async () => {
-    const { ask, click, parcels, provider } = openFormShop()
+    const { ask, click, parcels, provider } = openSessionShop()
 
     expect([await click(), await click(5000, 'EUR'), await ask()]).toEqual([linkTo(1), linkTo(1), linkTo(1)])
     expect(provider.posts.map((body) => JSON.parse(body))).toEqual([{ amount: 5000, currency: 'eur', order: ORDER }])
@@ -91,13 +93,13 @@ describe('a form', () => {
     provider.set(1, 'paid')
     await advanceTime(3000)
     expect([await ask(), await click(4000)]).toEqual(['200 succeeded 5000', '200 succeeded 5000'])
-    expect(parcels).toEqual(['form-1'])
+    expect(parcels).toEqual(['session-1'])
     expect(provider.gets).toHaveLength(2)
   })
 
   test('keeps its first data, whole', async () => {
     let reads = 0
-    const { routes, click } = openFormShop({ dialect: withData(() => ({ client_secret: `s${(reads += 1)}` })) })
+    const { routes, click } = openSessionShop({ dialect: withData(() => ({ client_secret: `s${(reads += 1)}` })) })
     await click()
     const response = await settled(routes.handle(new Request(`${CHARGES_URL}/${ORDER}`)))
     expect((await response.json()).nextAction).toEqual({ data: { client_secret: 's1' } })
@@ -115,7 +117,7 @@ describe('a form', () => {
     ['expired', UNPAID, '402 not-paid'],
     ['failed', '200 failed insufficient_funds', '402 insufficient_funds'],
   ] as const)('that has %s makes way for a new one, without an alert', async (status, onPage, toOldTry) => {
-    const { ask, click, listAlerts, pay, provider } = openFormShop()
+    const { ask, click, listAlerts, pay, provider } = openSessionShop()
     await click()
     provider.set(1, status)
     expect([await ask(), await pay('hosted', { key: 'click-1' }), await listAlerts()]).toEqual([onPage, toOldTry, []])
@@ -123,14 +125,14 @@ describe('a form', () => {
   })
 
   test('counts only among the 50 tries, and is still handed out at that limit', { tags: 'full' }, async () => {
-    const { click } = openFormShop()
+    const { click } = openSessionShop()
     for (let number = 1; number <= 50; number += 1) expect(await click(number)).toBe(linkTo(number))
     expect([await click(51), await click(7)]).toEqual(['422 too-many-tries', linkTo(7)])
   })
 })
 
 describe.each([{ key: 'none' }, { key: { header: 'Idempotency-Key' } }] as const)(
-  'a request for a form, with %j',
+  'a request for a session, with %j',
   (options) => {
     test.each<[string, Fault]>([
       ['network', loseResponse],
@@ -142,21 +144,21 @@ describe.each([{ key: 'none' }, { key: { header: 'Idempotency-Key' } }] as const
       ['not-a-receipt', respondWith(200, { maintenance: true })],
       ['not-a-receipt', respondWith(200, { status: 'open', link: 'https://pay.test/without-id' })],
       ['not-a-receipt', respondWith(200, { status: 'open', id: 'without-link' })],
-    ])('ends after %s (%#), and the next click gets a form', async (cause, fault) => {
-      const { ask, click, listAlerts, pay, provider, readLog } = openFormShop({ dialect: formDialect(options) })
+    ])('ends after %s (%#), and the next click gets a session', async (cause, fault) => {
+      const { ask, click, listAlerts, pay, provider, readLog } = openSessionShop({ dialect: sessionDialect(options) })
       provider.nextPosts.push(fault)
 
       if ((await click()) === CHECKING) await advanceTime(MINUTE_MS)
       expect([await pay('hosted', { key: 'click-1' }), await ask()]).toEqual([NOT_POSSIBLE, UNPAID])
       expect(await listAlerts()).toEqual([`rejected ${cause}`])
       expect(readLog()).toContain(`got no payment session from the provider (${cause})`)
-      expect(await click()).toBe(linkTo(provider.forms.length))
+      expect(await click()).toBe(linkTo(provider.sessions.length))
       expect([provider.posts.length, await listAlerts()]).toEqual([2, []])
     })
 
     test('that reports a payment is not taken for one without effect', async () => {
-      const { click, listAlerts, provider } = openFormShop({ dialect: formDialect(options) })
-      provider.nextPosts.push(respondWith(200, { status: 'paid', id: 'form-1', amount: 1 }))
+      const { click, listAlerts, provider } = openSessionShop({ dialect: sessionDialect(options) })
+      provider.nextPosts.push(respondWith(200, { status: 'paid', id: 'session-1', amount: 1 }))
       expect([await click(), await click(), await listAlerts()]).toEqual([
         CHECKING,
         CHECKING,
@@ -166,7 +168,7 @@ describe.each([{ key: 'none' }, { key: { header: 'Idempotency-Key' } }] as const
   },
 )
 
-describe('only a stored form is handed out', () => {
+describe('only a stored session is handed out', () => {
   test('not one that the journal failed to store', async () => {
     const journal = memoryJournal()
     const failing: JournalStore = {
@@ -174,34 +176,34 @@ describe('only a stored form is handed out', () => {
       replace: (entry) =>
         entry.state === 'accepted' ? Promise.reject(new Error('disk full')) : journal.replace(entry),
     }
-    const { click, provider } = openFormShop({ journal: failing })
+    const { click, provider } = openSessionShop({ journal: failing })
 
     expect(await click()).toBe(CHECKING)
-    expect(provider.forms).toHaveLength(1)
+    expect(provider.sessions).toHaveLength(1)
   })
 
   test('not one whose response comes after another server has ended its request', async () => {
     const journal = memoryJournal()
-    const frozen = openFormShop({ journal })
+    const frozen = openSessionShop({ journal })
     const { provider } = frozen
-    const other = openFormShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
+    const other = openSessionShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
     provider.nextPosts.push((forward) => new Promise((resolve) => setTimeout(() => resolve(forward()), 5000)))
     const late = summarize(frozen.routes.handle(createTry('hosted', { key: 'first' })))
 
     await advanceTime(1000)
     expect(await other.click()).toBe(linkTo(1))
     expect(await settled(late)).toBe(linkTo(1))
-    expect([provider.forms.length, await other.listAlerts()]).toEqual([2, []])
+    expect([provider.sessions.length, await other.listAlerts()]).toEqual([2, []])
     expect((await listAllEntries(other.billing)).map(({ outcome }) => outcome.status)).toEqual(['rejected', 'accepted'])
   })
 })
 
-describe('a request for a form that is still in flight', () => {
+describe('a request for a session that is still in flight', () => {
   test('is not handed out by a look-up of its key', async () => {
-    const dialect = formDialect({ key: { header: 'Idempotency-Key' }, ...byKey })
-    const { ask, provider, routes } = openFormShop({ dialect })
+    const dialect = sessionDialect({ key: { header: 'Idempotency-Key' }, ...byKey })
+    const { ask, provider, routes } = openSessionShop({ dialect })
     provider.nextPosts.push(hang)
-    provider.onGet = respondWith(200, { id: 'form-1', status: 'open', link: 'https://pay.test/form-1' })
+    provider.onGet = respondWith(200, { id: 'session-1', status: 'open', link: 'https://pay.test/session-1' })
     void routes.handle(createTry('hosted'))
     await advanceTime(1000)
     expect([await ask(), provider.gets.length]).toEqual([CHECKING, 1])
@@ -209,22 +211,22 @@ describe('a request for a form that is still in flight', () => {
 
   test('raises an alert if its late response reports a payment', async () => {
     const journal = memoryJournal()
-    const { provider, routes } = openFormShop({ journal })
-    const other = openFormShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
-    const paid = Response.json({ id: 'form-0', status: 'paid' })
+    const { provider, routes } = openSessionShop({ journal })
+    const other = openSessionShop({ journal: { ...journal, isGone: () => Promise.resolve(true) } }, {}, provider)
+    const paid = Response.json({ id: 'session-0', status: 'paid' })
     provider.nextPosts.push(() => new Promise((resolve) => setTimeout(resolve, 5000, paid)))
     void routes.handle(createTry('hosted'))
 
     await advanceTime(1000)
     await other.ask()
     await advanceTime(5000)
-    expect(await other.listAlerts()).toEqual(['contradicted form-0'])
+    expect(await other.listAlerts()).toEqual(['contradicted session-0'])
   })
 })
 
 describe('a changed cart', () => {
-  test('gets one form for each amount and currency, also after it has changed back', async () => {
-    const { ask, click, order, provider } = openFormShop()
+  test('gets one session for each amount and currency, also after it has changed back', async () => {
+    const { ask, click, order, provider } = openSessionShop()
     await click()
     order.amount = 4000
     expect(await ask()).toBe(UNPAID)
@@ -232,8 +234,8 @@ describe('a changed cart', () => {
     expect(provider.posts).toHaveLength(3)
   })
 
-  test('gets no form for the price that an old tab shows', async () => {
-    const { click, order, pay, provider } = openFormShop()
+  test('gets no session for the price that an old tab shows', async () => {
+    const { click, order, pay, provider } = openSessionShop()
     await click()
     order.amount = 4000
     for (const key of ['click-1', 'other']) expect(await pay('hosted', { key })).toBe('422 price-changed')
@@ -241,7 +243,7 @@ describe('a changed cart', () => {
   })
 
   test.each(['click', 'ask'] as const)('learns on %s of a payment just after the last look-up', async (how) => {
-    const shop = openFormShop()
+    const shop = openSessionShop()
     await shop.click()
     shop.order.amount = 4000
     await shop.ask()
@@ -251,7 +253,7 @@ describe('a changed cart', () => {
   })
 
   test('asks the provider once in 3 s, however many pages poll', async () => {
-    const { click, order, provider, routes } = openFormShop()
+    const { click, order, provider, routes } = openSessionShop()
 
     await click()
     order.amount = 4000
@@ -262,12 +264,12 @@ describe('a changed cart', () => {
     expect(provider.gets).toHaveLength(2)
   })
 
-  test('waits while any open form gives no answer, but its present form does not', async () => {
-    const { ask, click, provider } = openFormShop()
+  test('waits while any open session gives no answer, but its present session does not', async () => {
+    const { ask, click, provider } = openSessionShop()
 
     await click(5000)
     await click(4000)
-    provider.onGet = (forward, id) => (id === 'form-1' ? respondWith(500)(forward) : forward())
+    provider.onGet = (forward, id) => (id === 'session-1' ? respondWith(500)(forward) : forward())
     await advanceTime(3000)
     expect([await click(3000), await ask(), await click(4000)]).toEqual([CHECKING, CHECKING, linkTo(2)])
 
@@ -276,8 +278,8 @@ describe('a changed cart', () => {
     expect(await click(3000)).toBe(linkTo(3))
   })
 
-  test('gets no form while a payment in an old one is processing', async () => {
-    const { click, provider } = openFormShop()
+  test('gets no session while a payment in an old one is processing', async () => {
+    const { click, provider } = openSessionShop()
     await click(5000)
     await click(4000)
     provider.set(1, 'processing')
@@ -285,22 +287,22 @@ describe('a changed cart', () => {
     expect([await click(3000), await click(4000)]).toEqual(['200 processing', '200 processing'])
   })
 
-  test('asks to cancel the old forms first, and never the present one', async () => {
+  test('asks to cancel the old sessions first, and never the present one', async () => {
     const canceled: string[] = []
-    const { click, provider } = openFormShop({}, { cancel: ({ receipt }) => void canceled.push(receipt.id) })
+    const { click, provider } = openSessionShop({}, { cancel: ({ receipt }) => void canceled.push(receipt.id) })
     for (const amount of [5000, 5000, 4000, 5000, 4000]) await click(amount)
-    expect([canceled, provider.forms.length]).toEqual([['form-1'], 2])
+    expect([canceled, provider.sessions.length]).toEqual([['session-1'], 2])
   })
 
-  test('makes no form if she pays just before the cancel', async () => {
-    const shop = openFormShop({}, { cancel: (): void => shop.provider.set(1, 'paid') })
+  test('creates no session if the customer pays just before the cancel', async () => {
+    const shop = openSessionShop({}, { cancel: (): void => shop.provider.set(1, 'paid') })
     await shop.click()
-    expect([await shop.click(4000), shop.provider.forms.length]).toEqual(['200 succeeded 5000', 1])
+    expect([await shop.click(4000), shop.provider.sessions.length]).toEqual(['200 succeeded 5000', 1])
   })
 
-  test('lets find and the handler report the old form, and no failure beside a form that can be paid', async () => {
+  test('lets find and the handler report the old session, and no failure beside a session that can be paid', async () => {
     const handled: string[] = []
-    const { billing, click, provider, routes } = openFormShop({
+    const { billing, click, provider, routes } = openSessionShop({
       onSettled: { charge: ({ revision, status }) => void handled.push(`${revision} ${status}`) },
     })
 
@@ -324,9 +326,9 @@ describe('a second payment', () => {
     ['refresh', 2, 1],
     ['resume', 2, 1],
   ] as const)(
-    'is found by %s after form %i, reaches the handler, and raises paid-twice',
+    'is found by %s after session %i, reaches the handler, and raises paid-twice',
     async (how, first, second) => {
-      const { ask, billing, click, listAlerts, parcels, provider, routes } = openFormShop()
+      const { ask, billing, click, listAlerts, parcels, provider, routes } = openSessionShop()
 
       await click(5000)
       await click(4000)
@@ -340,18 +342,18 @@ describe('a second payment', () => {
       expect(provider.gets).toHaveLength(asked)
 
       await settled<unknown>(how === 'refresh' ? routes.refresh(ORDER) : billing.resume())
-      expect(parcels).toEqual([`form-${first}`, `form-${second}`])
-      expect(await listAlerts()).toEqual(['paid-twice form-1, form-2'])
-      expect(await settled(routes.refresh(ORDER))).toMatchObject({ receipt: { id: `form-${first}` } })
+      expect(parcels).toEqual([`session-${first}`, `session-${second}`])
+      expect(await listAlerts()).toEqual(['paid-twice session-1, session-2'])
+      expect(await settled(routes.refresh(ORDER))).toMatchObject({ receipt: { id: `session-${first}` } })
     },
   )
 
   test('whose handler has failed is handled by the next refresh', async () => {
     const runs: string[] = []
-    const { click, provider, routes } = openFormShop({
+    const { click, provider, routes } = openSessionShop({
       onSettled: {
         charge({ revision }) {
-          if (runs.push(`form-${revision}`) === 2) throw new Error('The database is down.')
+          if (runs.push(`session-${revision}`) === 2) throw new Error('The database is down.')
         },
       },
     })
@@ -364,23 +366,23 @@ describe('a second payment', () => {
     provider.set(2, 'paid')
     await settled(routes.refresh(ORDER))
     await settled(routes.refresh(ORDER))
-    expect(runs).toEqual(['form-1', 'form-2', 'form-2'])
+    expect(runs).toEqual(['session-1', 'session-2', 'session-2'])
   })
 
-  test('is not ruled out by refresh while a form gives no answer, although the first one ships', async () => {
-    const { click, parcels, provider, routes } = openFormShop()
+  test('is not ruled out by refresh while a session gives no answer, although the first one ships', async () => {
+    const { click, parcels, provider, routes } = openSessionShop()
     await click(5000)
     await click(4000)
     provider.set(2, 'paid')
-    provider.onGet = (forward, id) => (id === 'form-1' ? loseRequest(forward) : forward())
+    provider.onGet = (forward, id) => (id === 'session-1' ? loseRequest(forward) : forward())
     await expect(settled(routes.refresh(ORDER))).rejects.toThrow(NotSucceededError)
-    expect(parcels).toEqual(['form-2'])
+    expect(parcels).toEqual(['session-2'])
   })
 })
 
-describe('an old form', () => {
+describe('an old session', () => {
   async function openClosedShop() {
-    const shop = openFormShop()
+    const shop = openSessionShop()
     await shop.click()
     skip(34 * DAY_MS)
     await settled(shop.billing.resume())
@@ -388,7 +390,7 @@ describe('an old form', () => {
   }
 
   test('is handed out for 30 days', async () => {
-    const { ask, click } = openFormShop()
+    const { ask, click } = openSessionShop()
     await click()
     skip(30 * DAY_MS - MINUTE_MS)
     expect(await click()).toBe(linkTo(1))
@@ -401,7 +403,7 @@ describe('an old form', () => {
     [34 * DAY_MS, 'processing', 'accepted'],
     [34 * DAY_MS, 'open', 'rejected'],
   ] as const)('after %i ms and %s is %s', async (ageMs, atProvider, status) => {
-    const { billing, click, provider } = openFormShop()
+    const { billing, click, provider } = openSessionShop()
     await click()
     provider.set(1, atProvider)
     skip(ageMs)
@@ -424,13 +426,13 @@ describe('an old form', () => {
     expect(await settled(prune(shop.billing))).toMatchObject({ bodies: 1 })
     shop.provider.set(1, 'paid')
     await (how === 'refresh' ? settled(shop.routes.refresh(ORDER)) : shop[how]())
-    expect([await shop.ask(), shop.parcels, await shop.listAlerts()]).toEqual(['200 succeeded 5000', ['form-1'], []])
+    expect([await shop.ask(), shop.parcels, await shop.listAlerts()]).toEqual(['200 succeeded 5000', ['session-1'], []])
   })
 
   test.each([{ source: 'decision', by: 'Ada', why: 'abandoned' }, { source: 'webhook' }] as const)(
     'can still be paid after a $source has said that it failed',
     async (source) => {
-      const { ask, billing, click, listAlerts, parcels, provider, routes } = openFormShop()
+      const { ask, billing, click, listAlerts, parcels, provider, routes } = openSessionShop()
 
       await click()
       await settled(recordEvidence(billing, ref, { ...source, found: 'not-applied' }))
@@ -440,7 +442,7 @@ describe('an old form', () => {
         provider.set(number, 'paid')
         await settled(routes.refresh(ORDER))
       }
-      expect([parcels, await listAlerts()]).toEqual([['form-1', 'form-2'], ['paid-twice form-1, form-2']])
+      expect([parcels, await listAlerts()]).toEqual([['session-1', 'session-2'], ['paid-twice session-1, session-2']])
     },
   )
 
@@ -452,14 +454,14 @@ describe('an old form', () => {
     expect([await ask(), parcels, await listAlerts()]).toEqual([CHECKING, [], ['unknown receipt-differs']])
   })
 
-  test('that is closed allows no new form while a payment in it is processing', async () => {
+  test('that is closed allows no new session while a payment in it is processing', async () => {
     const { ask, click, provider } = await openClosedShop()
     provider.set(1, 'processing')
     expect([await click(), await click(7000), await ask()]).toEqual(Array(3).fill('200 processing'))
-    expect(provider.forms).toHaveLength(1)
+    expect(provider.sessions).toHaveLength(1)
   })
 
-  test.each<[form: string, response: string, result: string, fault: Fault]>([
+  test.each<[session: string, response: string, result: string, fault: Fault]>([
     ['closed', '400', 'succeeded', respondWith(400)],
     ['closed', '404', 'succeeded', respondWith(404)],
     ['closed', '401', 'NotSucceededError', respondWith(401)],
@@ -467,31 +469,31 @@ describe('an old form', () => {
     ['closed', '500', 'NotSucceededError', respondWith(500)],
     ['closed', 'timeout', 'NotSucceededError', hang],
     ['open', '404', 'NotSucceededError', respondWith(404)],
-  ])('that is %s and gets a %s gives %s in the refresh of a paid order', async (form, _response, result, fault) => {
-    const { click, parcels, provider, routes } = form === 'closed' ? await openClosedShop() : openFormShop()
+  ])('that is %s and gets a %s gives %s in the refresh of a paid order', async (session, _response, result, fault) => {
+    const { click, parcels, provider, routes } = session === 'closed' ? await openClosedShop() : openSessionShop()
 
-    if (form === 'open') await click()
+    if (session === 'open') await click()
     await click(7000)
     provider.set(2, 'paid')
-    provider.onGet = (forward, id) => (id === 'form-1' ? fault(forward) : forward())
+    provider.onGet = (forward, id) => (id === 'session-1' ? fault(forward) : forward())
     vi.spyOn(console, 'warn').mockImplementation(() => {})
     const refreshing = routes.refresh(ORDER).then(
       ({ status }) => status,
       (error: unknown) => (error as Error).name,
     )
-    expect([await settled(refreshing), parcels]).toEqual([result, ['form-2']])
+    expect([await settled(refreshing), parcels]).toEqual([result, ['session-2']])
   })
 
   test('that is closed and that the provider has deleted locks no order, but fails refresh', async () => {
     const { click, provider, routes } = await openClosedShop()
-    provider.onGet = (forward, id) => (id === 'form-1' ? respondWith(404)(forward) : forward())
+    provider.onGet = (forward, id) => (id === 'session-1' ? respondWith(404)(forward) : forward())
     vi.spyOn(console, 'warn').mockImplementation(() => {})
     expect(await click()).toBe(linkTo(2))
     await expect(settled(routes.refresh(ORDER))).rejects.toThrow(NotSucceededError)
   })
 
   test.each(['resume', 'a page'])('raises an alert only three days after %s last found it unpaid', async (who) => {
-    const { ask, billing, click, listAlerts, provider } = openFormShop()
+    const { ask, billing, click, listAlerts, provider } = openSessionShop()
 
     await click()
     skip(2 * DAY_MS)
@@ -508,12 +510,12 @@ describe('an old form', () => {
   test.each([
     [8 * HOUR_MS, HOUR_MS],
     [10 * DAY_MS, 4 * HOUR_MS],
-  ])('that was unpaid at the age of %i ms is skipped for %i ms, except by reconcile', async (ageMs, restMs) => {
-    const { billing, click, provider } = openFormShop()
+  ])('that was unpaid at the age of %i ms is skipped for %i ms, except by reconcile', async (ageMs, backoffMs) => {
+    const { billing, click, provider } = openSessionShop()
 
     await click()
     const counts = []
-    for (const ms of [ageMs, restMs - 1000, 2000]) {
+    for (const ms of [ageMs, backoffMs - 1000, 2000]) {
       skip(ms)
       await settled(billing.resume())
       counts.push(provider.gets.length)
@@ -526,7 +528,7 @@ describe('an old form', () => {
   })
 
   test('is asked for by resume() in the order of the last look-ups', async () => {
-    const { billing, pay, provider, routes } = openFormShop({ concurrency: 1 })
+    const { billing, pay, provider, routes } = openSessionShop({ concurrency: 1 })
     const numbers = [3, 1, 5, 2, 6, 4]
 
     for (let number = 1; number <= 6; number += 1) await pay('hosted', { operationId: `order-${number}` })
@@ -537,13 +539,13 @@ describe('an old form', () => {
     }
     skip(DAY_MS)
     await settled(billing.resume())
-    expect(provider.gets.slice(6)).toEqual(numbers.map((number) => `form-${number}`))
+    expect(provider.gets.slice(6)).toEqual(numbers.map((number) => `session-${number}`))
   })
 })
 
 describe('a look-up whose receipt differs', () => {
-  test.each([{ amount: 0 }, { amount: 4999 }, { currency: 'gbp' }])('ends a form as unknown: %o', async (paid) => {
-    const { click, listAlerts, parcels, provider, routes } = openFormShop()
+  test.each([{ amount: 0 }, { amount: 4999 }, { currency: 'gbp' }])('ends a session as unknown: %o', async (paid) => {
+    const { click, listAlerts, parcels, provider, routes } = openSessionShop()
     await click()
     provider.set(1, 'paid', paid)
     for (let round = 0; round < 2; round += 1)
@@ -577,7 +579,7 @@ describe('a look-up whose receipt differs', () => {
 
 describe('an error with a cause', () => {
   const withCause = (cause: unknown) => {
-    const { read } = describeForms().writes.charge!
+    const { read } = describeSessions().writes.charge!
     const dialect = cardDialect(
       {},
       { read: (got) => (got.status === 422 ? { status: 'rejected', code: 'used', cause } : read!(got)) },
@@ -612,7 +614,7 @@ describe('an error with a cause', () => {
   test('does not end a payment that is looked up', async () => {
     const read: Billonce.ApiWrite['read'] = ({ json: { id, link } }) =>
       link ? { status: 'requires-action', id, url: link } : { status: 'rejected', cause: 'shop' }
-    const { billing, click } = openFormShop({ dialect: formDialect({}, { read }) })
+    const { billing, click } = openSessionShop({ dialect: sessionDialect({}, { read }) })
     vi.spyOn(console, 'warn').mockImplementation(() => {})
     await click()
     await settled(billing.resume())
@@ -625,7 +627,7 @@ describe('the page', () => {
   let unsubscribe: () => void
   afterEach(() => unsubscribe())
 
-  function openPage({ routes }: ReturnType<typeof openFormShop>) {
+  function openPage({ routes }: ReturnType<typeof openSessionShop>) {
     const states: PaymentState[] = []
     const fetch: typeof globalThis.fetch = (url, init) => routes.handle(new Request(url, init))
     const store = createPaymentStore({ url: '/billing', order: ORDER, journal: memoryJournal(), fetch })
@@ -642,16 +644,16 @@ describe('the page', () => {
     [5000n, [5000]],
     ['5000.00', []],
   ])('sends the amount %o as %j', async (amount, sent) => {
-    const shop = openFormShop()
+    const shop = openSessionShop()
     await openPage(shop).pay(amount as number)
-    expect(shop.provider.forms.map((form) => form.amount)).toEqual(sent)
+    expect(shop.provider.sessions.map((session) => session.amount)).toEqual(sent)
   })
 
   test('gets the data, and changes its state only if that changes', async () => {
-    const shop = openFormShop({ dialect: withData((id) => ({ id })) })
+    const shop = openSessionShop({ dialect: withData((id) => ({ id })) })
     const { pay, states } = openPage(shop)
 
-    expect(await pay()).toMatchObject({ status: 'incomplete', canPay: true, data: { id: 'form-1' } })
+    expect(await pay()).toMatchObject({ status: 'incomplete', canPay: true, data: { id: 'session-1' } })
 
     states.length = 0
     await advanceTime(MINUTE_MS)
@@ -659,14 +661,14 @@ describe('the page', () => {
 
     await shop.click(4000)
     await advanceTime(MINUTE_MS)
-    expect(states).toMatchObject([{ data: { id: 'form-2' } }])
+    expect(states).toMatchObject([{ data: { id: 'session-2' } }])
   })
 
-  test('shows "unpaid" if it repeats a try whose form has expired', async () => {
-    const shop = openFormShop()
+  test('shows "unpaid" if it repeats a try whose session has expired', async () => {
+    const shop = openSessionShop()
     const handle: typeof shop.routes.handle = async (request) => {
       const response = await shop.routes.handle(request)
-      if (shop.provider.forms[0]?.status !== 'open') return response
+      if (shop.provider.sessions[0]?.status !== 'open') return response
       shop.provider.set(1, 'expired')
       throw new TypeError('Failed to fetch')
     }
@@ -683,12 +685,12 @@ describe.runIf(hasReleases())('beside the previous release', () => {
   let previous: typeof Billonce & typeof Admin
   beforeAll(async () => void (previous = await loadRelease(PREVIOUS_RELEASE, 'billonce', 'billonce/admin')))
 
-  function openOld({ options }: ReturnType<typeof openFormShop>) {
-    return previous.createBillingClient({ ...options, dialect: previous.apiDialect(describeForms()) })
+  function openOld({ options }: ReturnType<typeof openSessionShop>) {
+    return previous.createBillingClient({ ...options, dialect: previous.apiDialect(describeSessions()) })
   }
 
-  test('it ships an old and a new form, and raises paid-twice', async () => {
-    const shop = openFormShop()
+  test('it ships an old and a new session, and raises paid-twice', async () => {
+    const shop = openSessionShop()
 
     await shop.click(5000)
     await shop.click(4000)
@@ -697,39 +699,39 @@ describe.runIf(hasReleases())('beside the previous release', () => {
       shop.provider.set(number, 'paid')
       await settled(old.resume())
     }
-    expect(shop.parcels).toEqual(['form-2', 'form-1'])
+    expect(shop.parcels).toEqual(['session-2', 'session-1'])
     expect(await settled(previous.findAlerts(old))).toMatchObject([{ reason: 'paid-twice' }])
   })
 
-  test("it keeps a form's data when it rewrites the entry", async () => {
-    const shop = openFormShop({ dialect: withData(() => ({ client_secret: 's' })) })
+  test("it keeps a session's data when it rewrites the entry", async () => {
+    const shop = openSessionShop({ dialect: withData(() => ({ client_secret: 's' })) })
     await shop.click()
     const old = openOld(shop)
     skip(3 * DAY_MS)
     const [alert] = await settled(previous.findAlerts(old, { olderThanMs: 0 }))
-    expect(await previous.acknowledgeAlert(old, alert as Admin.EntryAlert, { by: 'Ada', why: 'a form' })).toBe(true)
+    expect(await previous.acknowledgeAlert(old, alert as Admin.EntryAlert, { by: 'Ada', why: 'a session' })).toBe(true)
     expect(await shop.billing.find(ref)).toMatchObject({ nextAction: { data: { client_secret: 's' } } })
   })
 
-  test('a closed form that it has pruned can still be paid', async () => {
-    const shop = openFormShop()
+  test('a closed session that it has pruned can still be paid', async () => {
+    const shop = openSessionShop()
     await shop.click()
     skip(34 * DAY_MS)
     await settled(shop.billing.resume())
     expect(await settled(previous.prune(openOld(shop), { bodiesAfterMs: 0 }))).toMatchObject({ bodies: 1 })
     shop.provider.set(1, 'paid')
-    expect([await shop.ask(), shop.parcels]).toEqual(['200 succeeded 5000', ['form-1']])
+    expect([await shop.ask(), shop.parcels]).toEqual(['200 succeeded 5000', ['session-1']])
   })
 
   test('a request that 0.9.0 has ended as unknown locks no order', async () => {
     const release = await loadRelease<typeof Billonce>('0.9.0', 'billonce')
-    const shop = openFormShop()
+    const shop = openSessionShop()
     shop.provider.nextPosts.push(hang)
     void shop.routes.handle(createTry('hosted'))
 
     await advanceTime(1000)
-    const { hosted: _, ...charge } = describeForms().writes.charge!
-    const dialect = release.apiDialect(describeForms({ writes: { charge } }))
+    const { hosted: _, ...charge } = describeSessions().writes.charge!
+    const dialect = release.apiDialect(describeSessions({ writes: { charge } }))
     const journal: JournalStore = { ...shop.options.journal!, isGone: () => Promise.resolve(true) }
     await settled(release.createBillingClient({ ...shop.options, journal, dialect }).resume())
     expect(await createBillingClient(shop.options).find(ref)).toMatchObject({ reason: 'takes-no-key' })
@@ -738,18 +740,18 @@ describe.runIf(hasReleases())('beside the previous release', () => {
 })
 
 describe('after a 429', () => {
-  const FORM_COUNT = 60
+  const SESSION_COUNT = 60
 
   async function openBusyShop(client: Partial<Billonce.BillingClientOptions> = {}) {
-    const shop = openFormShop(client)
-    for (let n = 0; n < FORM_COUNT; n++) await shop.pay('hosted', { operationId: `order-old-${n}` })
+    const shop = openSessionShop(client)
+    for (let n = 0; n < SESSION_COUNT; n++) await shop.pay('hosted', { operationId: `order-old-${n}` })
     skip(MINUTE_MS)
     shop.provider.gets.length = 0
     vi.spyOn(console, 'warn').mockImplementation(() => {})
     return shop
   }
 
-  test('resume() backs off, gives up, and leaves the forms to the next call', async () => {
+  test('resume() backs off, gives up, and leaves the sessions to the next call', async () => {
     const { billing, parcels, provider } = await openBusyShop()
     const startMs = Date.now()
     const seconds: number[] = []
@@ -761,11 +763,11 @@ describe('after a 429', () => {
     provider.onGet = undefined
     provider.set(7, 'paid')
     await advanceTime(MINUTE_MS)
-    expect(await settled(billing.resume())).toMatchObject({ lookUps: { total: FORM_COUNT } })
-    expect(parcels).toEqual(['form-7'])
+    expect(await settled(billing.resume())).toMatchObject({ lookUps: { total: SESSION_COUNT } })
+    expect(parcels).toEqual(['session-7'])
   })
 
-  test("resume() waits for the Retry-After of a customer's request, and then reaches every form", async () => {
+  test("resume() waits for the Retry-After of a customer's request, and then reaches every session", async () => {
     const { billing, click, provider } = await openBusyShop()
     provider.nextPosts.push(() => Response.json({}, { status: 429, headers: { 'retry-after': '10' } }))
 
@@ -775,7 +777,7 @@ describe('after a 429', () => {
     expect(provider.gets).toEqual([])
 
     await settled(resuming)
-    expect(provider.gets).toHaveLength(FORM_COUNT)
+    expect(provider.gets).toHaveLength(SESSION_COUNT)
   })
 
   test.each([
@@ -806,7 +808,7 @@ describe('after a 429', () => {
     // The first of the concurrent look-ups also begins alone.
     expect(loads.indexOf(2)).toBe(2 * concurrency + 1)
     expect(Math.max(...loads)).toBe(concurrency)
-    expect(requests).toBe(FORM_COUNT)
+    expect(requests).toBe(SESSION_COUNT)
   })
 
   test('start() backs off too', async () => {

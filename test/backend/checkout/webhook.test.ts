@@ -8,7 +8,7 @@ import { DAY_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { loseRequest, loseResponse, postJson, respondWith } from '../../support/providers/index.ts'
 import type { Fault } from '../../support/providers/index.ts'
 import { advanceTime, flushPending, settled, virtualTime, recordNotApplied } from '../../support/world.ts'
-import { CARDS, FORMS, NAMES } from './dialects/provider-shop.ts'
+import { CARDS, HOSTED, NAMES } from './dialects/provider-shop.ts'
 import { createTry, openShop, ORDER, ref } from './shop.ts'
 import { makeUpEvent, openWebhookShop, WEBHOOK_URL } from './webhook-shop.ts'
 
@@ -355,7 +355,7 @@ describe.each(CARDS)('a card payment at %s', (name) => {
   })
 })
 
-describe.each(FORMS)('a form at %s', (name) => {
+describe.each(HOSTED)('a payment session at %s', (name) => {
   test('is noticed if it is paid after it was closed', async () => {
     const { begin, billing, deliver, provider, receipts, reports } = openWebhookShop(name)
 
@@ -369,7 +369,7 @@ describe.each(FORMS)('a form at %s', (name) => {
     expect([await deliver(), await deliver(), receipts.length, reports]).toEqual([200, 200, 1, []])
   })
 
-  test('is looked up alone, and reaches the handler also if another form was paid', async () => {
+  test('is looked up alone, and reaches the handler also if another session was paid', async () => {
     const { begin, deliver, order, pay, provider, receipts, reports } = openWebhookShop(name)
 
     await begin()

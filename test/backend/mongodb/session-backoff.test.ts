@@ -1,9 +1,9 @@
-/** Listings skip resting payment sessions, also in a journal that 0.11.0 shares. */
+/** Listings skip payment sessions in backoff, also in a journal that 0.11.0 shares. */
 import { findAlerts } from 'billonce/admin'
 import { mongoJournal } from 'billonce/stores/mongodb'
 import mongoose from 'mongoose'
 import { beforeAll, expect, test } from 'vitest'
-import { buildResting, contradict, listIds, testRestingHint } from '../../core/journal/session-backoff-cases.ts'
+import { buildInBackoff, contradict, listIds, testBackoffHint } from '../../core/journal/session-backoff-cases.ts'
 import { startMongod } from '../../support/mongodb.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
 
@@ -18,13 +18,13 @@ beforeAll(async () => {
   }
 })
 
-testRestingHint(() => mongoJournal(client.db(crypto.randomUUID())))
+testBackoffHint(() => mongoJournal(client.db(crypto.randomUUID())))
 
 test.skipIf(!hasReleases())('lists every session that 0.11.0 wrote last', { tags: 'full' }, async () => {
   const release = await loadRelease<{ mongoJournal: typeof mongoJournal }>('0.11.0', 'billonce/stores/mongodb')
   const [ours, old] = [mongoJournal(client.db('shared')), release.mongoJournal(client.db('shared'))]
-  const first = buildResting('a')
-  const second = { ...buildResting('a2'), operationId: first.operationId, revision: 2 }
+  const first = buildInBackoff('a')
+  const second = { ...buildInBackoff('a2'), operationId: first.operationId, revision: 2 }
 
   await ours.insert(first, [])
   await old.insert(second, [first])

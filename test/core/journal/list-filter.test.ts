@@ -5,13 +5,13 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { markSkipsResting } from '../../../src/core/journal/list-filter.ts'
 import { DAY_MS } from '../../../src/core/model/time.ts'
-import { createFormBuilder, openShop } from '../../support/backoff-shop.ts'
+import { createSessionBuilder, openShop } from '../../support/backoff-shop.ts'
 import { matchEveryField } from '../../support/strict-journal.ts'
 import { after, began, named, replied } from '../model/fixtures.ts'
 import { contradict } from './session-backoff-cases.ts'
 
-const form = (await createFormBuilder())('due', 10 * DAY_MS, DAY_MS)
-const { contradiction } = contradict(form)
+const session = (await createSessionBuilder())('due', 10 * DAY_MS, DAY_MS)
+const { contradiction } = contradict(session)
 
 async function openWith(entry: JournalEntry): Promise<JournalStore> {
   const journal = matchEveryField(memoryJournal())
@@ -20,14 +20,14 @@ async function openWith(entry: JournalEntry): Promise<JournalStore> {
 }
 
 test('resume() looks up a payment session', async () => {
-  const { billing, lookUps } = openShop(await openWith(form))
+  const { billing, lookUps } = openShop(await openWith(session))
   await billing.resume()
   await billing.close()
   expect(lookUps).toEqual(['due'])
 })
 
 test.each([
-  ['an open', form],
+  ['an open', session],
   ['a final', after(named(), began, replied(1, 'succeeded'))],
 ])('finds the contradiction of %s entry', async (_, entry) => {
   const journal = await openWith({ ...entry, contradiction })
@@ -38,7 +38,7 @@ test.each([
 test('our own journal gets `skipResting` in workerd too', async () => {
   vi.stubGlobal('navigator', { userAgent: 'Cloudflare-Workers' })
   onTestFinished(() => void vi.unstubAllGlobals())
-  const journal = await openWith(form)
+  const journal = await openWith(session)
   const list = vi.fn<JournalStore['list']>(async () => ({ entries: [], unreadable: 0 }))
   const { billing } = openShop({ ...journal, list: markSkipsResting(list) })
 

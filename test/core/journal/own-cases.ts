@@ -16,7 +16,7 @@ async function openTwice(createPlace: CreatePlace): Promise<readonly [JournalSto
   return stores
 }
 
-/** Look-ups read only the newest entries, and would otherwise miss an old order's new form. */
+/** Look-ups read only the newest entries, and would otherwise miss an old order's new payment session. */
 export function testListingOrder(createPlace: CreatePlace): void {
   test('lists by the age of each entry, not of its operation', async () => {
     const [store] = await openTwice(createPlace)

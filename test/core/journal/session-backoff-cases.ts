@@ -4,22 +4,22 @@ import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test } from 'vitest'
 import { canSkipResting, markSkipsResting } from '../../../src/core/journal/list-filter.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
-import { createFormBuilder, ignoreRestingHint, openShop } from '../../support/backoff-shop.ts'
-import type { Form } from '../../support/backoff-shop.ts'
+import { createSessionBuilder, ignoreBackoffHint, openShop } from '../../support/backoff-shop.ts'
+import type { Session } from '../../support/backoff-shop.ts'
 
-const buildForm = await createFormBuilder()
+const buildSession = await createSessionBuilder()
 
-export const buildResting = (id: string): Form => buildForm(id, 10 * DAY_MS, HOUR_MS)
+export const buildInBackoff = (id: string): Session => buildSession(id, 10 * DAY_MS, HOUR_MS)
 
-export function contradict(form: Form): Form {
+export function contradict(session: Session): Session {
   const contradiction = {
     word: 'succeeded',
     attempt: 1,
     atMs: Date.now(),
-    receipt: form.receipt,
+    receipt: session.receipt,
     rejection: null,
   } as const
-  return { ...form, version: form.version + 1, contradiction }
+  return { ...session, version: session.version + 1, contradiction }
 }
 
 /** Lists with the hint, one entry a page. */
@@ -34,7 +34,7 @@ export async function listIds(journal: JournalStore, fromMs = Date.now(), untilM
   return ids.toSorted()
 }
 
-export function testRestingHint(openEmpty: () => JournalStore): void {
+export function testBackoffHint(openEmpty: () => JournalStore): void {
   const fill = async (...entries: JournalEntry[]): Promise<JournalStore> => {
     const journal = openEmpty()
     for (const entry of entries) await journal.insert(entry, await journal.history(entry))
@@ -44,21 +44,21 @@ export function testRestingHint(openEmpty: () => JournalStore): void {
   test.each([
     ['an eighth of its age', 8 * HOUR_MS, HOUR_MS],
     ['four hours at most', 10 * DAY_MS, 4 * HOUR_MS],
-  ])('skips an unpaid session for %s', async (_, ageMs, restMs) => {
+  ])('skips an unpaid session for %s', async (_, ageMs, backoffMs) => {
     const atMs = Date.now() + 0.5
     const notes = { unpaidAtMs: atMs, onSettled: { unseen: true } } as const
-    const journal = await fill({ ...buildResting('a'), namedAtMs: atMs - ageMs, notes })
+    const journal = await fill({ ...buildInBackoff('a'), namedAtMs: atMs - ageMs, notes })
 
-    expect(await listIds(journal, atMs, atMs + restMs - 1)).toEqual([])
-    expect(await listIds(journal, atMs, atMs + restMs)).toEqual(['a'])
+    expect(await listIds(journal, atMs, atMs + backoffMs - 1)).toEqual([])
+    expect(await listIds(journal, atMs, atMs + backoffMs)).toEqual(['a'])
     // The clock was set back.
     expect(await listIds(journal, atMs - 1)).toEqual(['a'])
   })
 
   test('decides for each session of an order', async () => {
-    const due = buildForm('a', 10 * DAY_MS, DAY_MS)
+    const due = buildSession('a', 10 * DAY_MS, DAY_MS)
     const others = [2, 3].map((revision) => ({
-      ...buildResting(`a${revision}`),
+      ...buildInBackoff(`a${revision}`),
       operationId: due.operationId,
       revision,
     }))
@@ -66,35 +66,35 @@ export function testRestingHint(openEmpty: () => JournalStore): void {
   })
 
   test('loses no alert', async () => {
-    const contradicted = buildResting('contradicted')
-    const echoed = buildResting('echoed')
+    const contradicted = buildInBackoff('contradicted')
+    const echoed = buildInBackoff('echoed')
     const reply = { list: [{ notes: { unpaidAtMs: Date.now() } }] }
     const journal = await fill(
-      buildResting('resting'),
+      buildInBackoff('in-backoff'),
       contradicted,
-      buildForm('unanswered', 10 * DAY_MS, 4 * DAY_MS),
-      { ...buildResting('processing'), progress: 'processing' },
-      { ...buildResting('unknown'), state: 'unknown', reason: 'receipt-differs' },
+      buildSession('unanswered', 10 * DAY_MS, 4 * DAY_MS),
+      { ...buildInBackoff('processing'), progress: 'processing' },
+      { ...buildInBackoff('unknown'), state: 'unknown', reason: 'receipt-differs' },
       { ...echoed, receipt: { ...echoed.receipt, reply }, nextAction: null, notes: {} },
     )
     await journal.replace(contradict(contradicted))
 
     const alerts = await findAlerts(journal)
     expect(alerts).toHaveLength(5)
-    expect(alerts).toEqual(await findAlerts(ignoreRestingHint(journal)))
+    expect(alerts).toEqual(await findAlerts(ignoreBackoffHint(journal)))
   })
 
   test('a spread of the journal gets the hint, unless it replaces `list`', () => {
     const journal = openEmpty()
     expect(canSkipResting({ ...journal })).toBe(true)
-    expect(canSkipResting(ignoreRestingHint(journal))).toBe(false)
+    expect(canSkipResting(ignoreBackoffHint(journal))).toBe(false)
   })
 
   test('a cron run reads only the sessions that it may look up, and `reconcile` asks about all', async () => {
     const journal = await fill(
-      buildResting('resting'),
-      buildForm('due', 10 * DAY_MS, 5 * HOUR_MS),
-      buildForm('due-during-run', 9 * DAY_MS, 4 * HOUR_MS - MINUTE_MS),
+      buildInBackoff('in-backoff'),
+      buildSession('due', 10 * DAY_MS, 5 * HOUR_MS),
+      buildSession('due-during-run', 9 * DAY_MS, 4 * HOUR_MS - MINUTE_MS),
     )
     const read = new Set<string>()
     const { billing, lookUps } = openShop({

@@ -39,7 +39,7 @@ test.each<[(EntryState | 'contradicted')[], string[]]>([
     ['contradicted', 'succeeded'],
     ['wait', 'wait'],
   ],
-])('of the revisions %j, the duties %j', (states, expected) => {
+])('of the revisions %j, the handler states %j', (states, expected) => {
   const revisions = states.map((state, index) => createRevision(state, index + 1))
   expect(revisions.map((entry) => decideHandling(entry, revisions))).toEqual(expected)
 })
@@ -47,11 +47,11 @@ test.each<[(EntryState | 'contradicted')[], string[]]>([
 test('a new outcome starts without the result, the runs and the backoff of the previous one', () => {
   const rejected = createRevision('rejected')
   const lease = { owner: 'tab#c1', untilMs: 5 }
-  const duty = { done: getOutcomeId(rejected), runs: 7, retryAtMs: 9, lease }
-  const before = withHandlerState(rejected, duty)
+  const handlerState = { done: getOutcomeId(rejected), runs: 7, retryAtMs: 9, lease }
+  const before = withHandlerState(rejected, handlerState)
 
   expect(decideNextHandlerState(before, { ...before, misses: 1 }, true)).toBeUndefined()
-  expect(decideNextHandlerState(before, withHandlerState(createRevision('succeeded'), duty), false)).toEqual({
+  expect(decideNextHandlerState(before, withHandlerState(createRevision('succeeded'), handlerState), false)).toEqual({
     unseen: true,
     lease,
   })

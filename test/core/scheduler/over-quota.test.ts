@@ -30,7 +30,7 @@ test.each([
 
   const billing = createBillingClient(options)
   billing.start()
-  // Her retries are the first requests.
+  // The retries for the customer who is over quota are the first requests.
   await advanceTime(5000)
   for (second = 1; second <= 240; second += 1) {
     const customer = second % 20 === 0 ? 'cus_over_quota' : 'cus_1'

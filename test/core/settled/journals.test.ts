@@ -1,4 +1,4 @@
-/** `onSettled` on the SQL journals, in real time: beside the previous release, without its index, and in a fleet. */
+/** `onSettled` on the SQL journals, in real time: beside 0.7.0, without its index, and in a fleet. */
 import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -151,7 +151,7 @@ describe('a call', () => {
   })
 })
 
-test('a client without the option stores no duty, and never lists any', async () => {
+test('a client without the option stores no handler state, and never lists any', async () => {
   const methods = new Set<string>()
   const store = memoryJournal()
   const journal = interceptJournal(store, ({ method }, run) => (methods.add(method), run()))

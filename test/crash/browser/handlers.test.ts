@@ -51,7 +51,7 @@ async function askWorker(page: Page): Promise<void> {
   resumeInWorker(await navigator.serviceWorker.ready)
 }
 
-/** Runs in the page: counts the open entries, and the records of duties beside the entries. */
+/** Runs in the page: counts the open entries, and the handler records beside the entries. */
 async function inspect(page: Page) {
   const journal = (await page.indexeddb()).indexedDbJournal()
   const open = (await journal.countOpen()).length
@@ -64,7 +64,7 @@ async function inspect(page: Page) {
       opening.result.close()
     })
   })
-  return { open, duties: keys.filter(Array.isArray).length }
+  return { open, handlerRecords: keys.filter(Array.isArray).length }
 }
 
 /** Bundles the service worker with 0.7.0 if the history has it, because a worker is often older than its page. */
@@ -98,12 +98,12 @@ describe.each(engines)('%s', (engine) => {
     const orders = Array.from({ length: 12 }, (_, index) => `order-${index}`)
     await first.run(work, { store: orders })
     await browser.run(askWorker)
-    await expect.poll(() => browser.run(inspect), patiently).toEqual({ open: 0, duties: 12 })
+    await expect.poll(() => browser.run(inspect), patiently).toEqual({ open: 0, handlerRecords: 12 })
     expect(handled).toEqual([])
     for (const tab of [first, second]) await tab.begin(work, {})
     for (const tab of [first, second]) await tab.end()
     expect(handled.toSorted()).toEqual(orders.map((id) => `${id} succeeded`).toSorted())
-    expect(await browser.run(inspect)).toEqual({ open: 0, duties: 0 })
+    expect(await browser.run(inspect)).toEqual({ open: 0, handlerRecords: 0 })
 
     // The other tab leaves a running handler alone, and takes it over as soon as its tab is closed.
     await first.begin(work, { charge: 'last', hangs: true })

@@ -26,7 +26,7 @@ afterEach(() => {
  * The server charges on the first request and resets the connection, rejects the second with 429, and replays the
  * charge from then on.
  */
-async function startReceiver(): Promise<{ url: string; seen: string[] }> {
+async function startApiServer(): Promise<{ url: string; seen: string[] }> {
   const seen: string[] = []
   const answer = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
     const parts: Buffer[] = []
@@ -45,7 +45,7 @@ async function startReceiver(): Promise<{ url: string; seen: string[] }> {
 }
 
 test.each(engines)('reports unknown when %s silently resends a charge and gets a 429', async (engine) => {
-  const { url, seen } = await startReceiver()
+  const { url, seen } = await startApiServer()
   await using browser = await openRealBrowser(engine)
   const pay = async (page: Page, baseUrl: string) => {
     const { createBillingClient } = await page.billonce()

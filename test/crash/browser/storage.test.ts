@@ -52,7 +52,7 @@ async function charge(page: Page, { operationId, openTimeoutMs, forgetful = fals
   }
 }
 
-function withReceiver(browser: RealBrowser): Receiver {
+function serveFakeApi(browser: RealBrowser): Receiver {
   const fakeApi = createFakeApi()
   browser.handle('/v1/', (request) => fakeApi.fetch(request))
   return fakeApi
@@ -119,7 +119,7 @@ describe('chromium with a storage quota', () => {
   test('sends nothing while the quota is full, and charges once space is available', async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
-    const fakeApi = withReceiver(browser)
+    const fakeApi = serveFakeApi(browser)
 
     await limitTo(LIMIT_BYTES)
     expect(await browser.run(charge, { operationId: 'order-1' })).toMatchObject({ status: 'succeeded' })
@@ -139,7 +139,7 @@ describe('chromium with a storage quota', () => {
   test('sends nothing if the quota is full before the first call', { tags: 'full' }, async () => {
     await using limited = await openLimited()
     const { browser, limitTo } = limited
-    const fakeApi = withReceiver(browser)
+    const fakeApi = serveFakeApi(browser)
 
     await limitTo(1)
     expect(await browser.run(charge, { operationId: 'order-1' })).toEqual(refused('full'))
@@ -187,7 +187,7 @@ describe('chromium with a storage quota', () => {
   test('recreates the database and reuses the key after the browser evicts the data', { tags: 'full' }, async () => {
     await using limited = await openLimited()
     const { browser, evict } = limited
-    const fakeApi = withReceiver(browser)
+    const fakeApi = serveFakeApi(browser)
 
     const first = await browser.run(charge, { operationId: 'order-1' })
     await evict()
@@ -208,7 +208,7 @@ describe.runIf(engines.includes('firefox'))('firefox with a storage quota', { ta
     await using browser = new RealBrowser('firefox')
     prefer(browser, `user_pref('dom.quotaManager.temporaryStorage.fixedLimit', 512)`) // KiB
     await browser.launch()
-    const { ledger } = withReceiver(browser)
+    const { ledger } = serveFakeApi(browser)
 
     const results = await browser.run(async (page) => {
       const { createBillingClient } = await page.billonce()
@@ -287,7 +287,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     { tags: 'full' },
     async () => {
       await using browser = await openRealBrowser(engine)
-      const fakeApi = withReceiver(browser)
+      const fakeApi = serveFakeApi(browser)
       const holder = await openTab(browser)
 
       await holder.run(async () => {
@@ -317,7 +317,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
   test('charges once in a private window, even after its data is discarded', { tags: 'full' }, async () => {
     await using browser = await openPrivate(engine)
-    const fakeApi = withReceiver(browser)
+    const fakeApi = serveFakeApi(browser)
 
     const first = await browser.run(charge, { operationId: 'order-1' })
     expect(first).toMatchObject({ status: 'succeeded', source: 'receiver' })
@@ -348,7 +348,7 @@ describe.each(enginesOfRun.filter((engine) => engine !== 'webkit'))('%s with sit
     }
 
     await browser.launch()
-    const fakeApi = withReceiver(browser)
+    const fakeApi = serveFakeApi(browser)
     expect(await browser.run(charge, { operationId: 'order-1' })).toEqual(refused('unavailable'))
     expect(fakeApi.ledger.requests).toHaveLength(0)
     expect(await browser.run(charge, { operationId: 'order-1', forgetful: true })).toMatchObject({

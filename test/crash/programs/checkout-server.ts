@@ -5,15 +5,15 @@ import type { AddressInfo } from 'node:net'
 import { postgresJournal } from 'billonce/postgres'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createCheckout } from './checkout-routes.ts'
-import { createFormCheckout } from './session-routes.ts'
-import type { FormProvider } from './session-routes.ts'
+import { createSessionCheckout } from './session-routes.ts'
+import type { SessionProvider } from './session-routes.ts'
 
 export interface ServerOptions {
   readonly providerUrl: string
   /** A PostgreSQL URL, or the path of a SQLite file. */
   readonly database: string
-  /** Hands out this provider's forms, instead of charging cards. */
-  readonly forms?: FormProvider
+  /** Hands out this provider's payment sessions, instead of charging cards. */
+  readonly sessions?: SessionProvider
   readonly port?: number
   readonly callsStart?: boolean
   /** Shortens random delays, such as the up to two seconds before `start()` sends a backlog. */
@@ -31,8 +31,8 @@ const journal = database.startsWith('postgres')
   ? postgresJournal({ schema: 'billonce', pool: new (await import('pg')).Pool({ connectionString: database }) })
   : sqliteJournal({ path: database })
 const die = options.diesAfterResponse ? () => process.kill(process.pid, 'SIGKILL') : undefined
-const { billing, routes } = options.forms
-  ? createFormCheckout(options.providerUrl, journal, options.forms)
+const { billing, routes } = options.sessions
+  ? createSessionCheckout(options.providerUrl, journal, options.sessions)
   : createCheckout(options.providerUrl, journal, die)
 if (options.hasShortJitter) Math.random = () => 0.05
 if (options.callsStart) billing.start()

@@ -2,7 +2,7 @@
  * One of several workers that share a PostgreSQL journal. Each charges all orders, starting at a different one. It
  * prints `begun`, and `done` once all orders have succeeded.
  *
- * node fleet-worker.ts <database> <receiver> <operations> <first>
+ * node fleet-worker.ts <database> <API URL> <operations> <first>
  */
 import { createBillingClient, JournalUnavailableError } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'

@@ -1,14 +1,21 @@
-/** The client and the routes of the crash tests of forms. The test keeps the orders and parcels, beside the fake provider. */
+/**
+ * The client and the routes of the crash tests of payment sessions. The test keeps the orders and parcels, beside the
+ * fake provider.
+ */
 import { createBillingClient } from 'billonce'
 import { checkoutRoutes, mollie, razorpay } from 'billonce/checkout'
 import type { JournalStore } from 'billonce/extend'
 
-export interface FormProvider {
+export interface SessionProvider {
   readonly name: 'mollie' | 'razorpay'
   readonly credentials: { readonly authorization: string }
 }
 
-export function createFormCheckout(providerUrl: string, journal: JournalStore, { name, credentials }: FormProvider) {
+export function createSessionCheckout(
+  providerUrl: string,
+  journal: JournalStore,
+  { name, credentials }: SessionProvider,
+) {
   const billing = createBillingClient({
     baseUrl: providerUrl,
     scope: 'shop/test',
@@ -22,7 +29,7 @@ export function createFormCheckout(providerUrl: string, journal: JournalStore, {
       },
     },
   })
-  // `order` never returns `paid`, so only the journal prevents a second form.
+  // `order` never returns `paid`, so only the journal prevents a second session.
   const routes = checkoutRoutes(billing, {
     order: async (id) => await (await fetch(`${providerUrl}/shop/orders/${id}`)).json(),
   })

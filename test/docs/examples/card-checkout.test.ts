@@ -1,4 +1,4 @@
-/** Uses examples/card-checkout in Chromium as a shopper would, and reads the charges and parcels in its back office. */
+/** Uses examples/card-checkout in Chromium as a customer, and reads the charges and parcels in its back office. */
 import { paymentMessages } from 'billonce/browser'
 import { chromium } from 'playwright'
 import type { Browser, Page } from 'playwright'

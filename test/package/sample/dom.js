@@ -6,11 +6,11 @@ import { afterEach, expect, test, vi } from 'vitest'
 afterEach(() => void vi.useRealTimers())
 
 async function pay(operationId) {
-  const receiver = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
-  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: receiver.fetch })
+  const fakeApi = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
+  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: fakeApi.fetch })
   const { status } = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId })
   await billing.close()
-  return [status, receiver.ledger.effects.length]
+  return [status, fakeApi.ledger.effects.length]
 }
 
 test('a page pays once', async () => {

@@ -1,4 +1,4 @@
-/** A program for Node: `pay` or `resume`, the receiver's address, and the operation. */
+/** A program for Node: `pay` or `resume`, the billing API's URL, and the operation. */
 import { pay, resume } from './sample.js'
 
 async function main([what, baseUrl, operationId]) {

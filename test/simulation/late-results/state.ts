@@ -64,8 +64,8 @@ export function storeEvent(state: State, event: EntryEvent): State {
   const next = advance(state.entry, event, state.nowMs)
   if (next === state.entry) return state
 
-  const duty = decideNextHandlerState(state.entry, next, true)
-  const entry = duty ? withHandlerState(next, duty) : next
+  const handlerState = decideNextHandlerState(state.entry, next, true)
+  const entry = handlerState ? withHandlerState(next, handlerState) : next
   if (decideHandling(entry, [entry]) !== 'run') return { ...state, entry }
 
   return {

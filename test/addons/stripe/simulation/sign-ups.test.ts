@@ -237,7 +237,8 @@ async function simulate(seed: number): Promise<Saas> {
 
   saas.log.push('the subscription ends')
   for (const id of saas.live) saas.stripe.cancelSubscription(id)
-  if ((await settled(saas.click()))?.status !== 'requires-action') saas.violations.push('she cannot sign up again')
+  if ((await settled(saas.click()))?.status !== 'requires-action')
+    saas.violations.push('the customer cannot sign up again')
   return saas
 }
 

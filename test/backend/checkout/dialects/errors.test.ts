@@ -8,7 +8,7 @@ import { failAfterwards, loseRequest, loseResponse, respondWith } from '../../..
 import type { Fault } from '../../../support/providers/index.ts'
 import { settled, virtualTime } from '../../../support/world.ts'
 import { createTry, ORDER } from '../shop.ts'
-import { CARDS, FORMS, NAMES, openShopAt } from './provider-shop.ts'
+import { CARDS, HOSTED, NAMES, openShopAt } from './provider-shop.ts'
 import type { Name } from './provider-shop.ts'
 
 virtualTime()
@@ -89,7 +89,7 @@ const CARD_ERRORS: Row[] = [
   atSquare(409, 'INVALID_REQUEST_ERROR', 'CONFLICT', CHECKING),
   atSquare(500, 'API_ERROR', 'INTERNAL_SERVER_ERROR', CHECKING),
 ]
-const FORM_ERRORS: Row[] = [
+const SESSION_ERRORS: Row[] = [
   ['mollie', 'a malformed API key', NOT_POSSIBLE, malformedKey, 'unauthorized'],
   atMollie('mollie', 422, 'amount', NOT_POSSIBLE),
   ...[400, 401, 403, 422, 429, 503].map((status) => atMollie('mollie', status, undefined, NOT_POSSIBLE)),
@@ -105,7 +105,7 @@ const UNCLEAR: [what: string, fault: Fault][] = [
 ]
 
 describe('at the first attempt', () => {
-  test.each([...CARD_ERRORS, ...SQUARE_DECLINES, ...FORM_ERRORS])(
+  test.each([...CARD_ERRORS, ...SQUARE_DECLINES, ...SESSION_ERRORS])(
     '%s: %s gives %s',
     async (name, _error, page, fault, alerted) => {
       const shop = openShopAt(name)
@@ -183,7 +183,7 @@ describe.each(UNCLEAR)('after %s', (_what, unclear) => {
     expect(shop.provider.charges).toHaveLength(1)
   })
 
-  test.each(FORMS)('%s: the order is not locked, and she gets a form that ships', async (name) => {
+  test.each(HOSTED)('%s: the order is not locked, and the customer gets a session that ships', async (name) => {
     const shop = openShopAt(name)
     shop.provider.nextPosts.push(unclear)
     await shop.pay()
@@ -237,7 +237,7 @@ describe('keys', () => {
 describe('at a look-up', () => {
   const paystack200 = atPaystack(200, 'transaction_not_found')
 
-  test.each([...CARD_ERRORS, ...SQUARE_DECLINES, ...FORM_ERRORS, paystack200])(
+  test.each([...CARD_ERRORS, ...SQUARE_DECLINES, ...SESSION_ERRORS, paystack200])(
     '%s: %s does not end the payment',
     async (name, _error, _page, fault) => {
       const shop = openShopAt(name)
@@ -254,7 +254,7 @@ describe('at a look-up', () => {
   )
 })
 
-test('mollie: refresh does not take a malformed API key for a form that is too old', async () => {
+test('mollie: refresh does not take a malformed API key for a session that is too old', async () => {
   const shop = openShopAt('mollie')
 
   await shop.begin()

@@ -18,9 +18,9 @@ export type DialectOptions = Parameters<typeof mollie>[0]
 
 export const returnUrl = (id: string): string => `https://shop.test/orders/${encodeURIComponent(id)}`
 
-/** `token` pays or gets a form, and `waitingToken` leaves the payment open. */
+/** `token` pays or gets a payment session, and `waitingToken` leaves the payment open. */
 const card = (waitingToken: string) => ({ token: 'ok', waitingToken, currency: 'eur' })
-const form = (currency: string) => ({ token: 'hosted', waitingToken: 'hosted', currency })
+const hosted = (currency: string) => ({ token: 'hosted', waitingToken: 'hosted', currency })
 
 export const SETUPS = {
   checkoutCom: { Fake: FakeCheckoutCom, create: checkoutCom, ...card('3ds') },
@@ -30,14 +30,14 @@ export const SETUPS = {
     ...card('3ds'),
   },
   square: { Fake: FakeSquare, create: square, ...card('slow') },
-  mollie: { Fake: FakeMollie, create: mollie, ...form('eur') },
-  paystack: { Fake: FakePaystack, create: paystack, ...form('ngn') },
-  razorpay: { Fake: FakeRazorpay, create: razorpay, ...form('inr') },
+  mollie: { Fake: FakeMollie, create: mollie, ...hosted('eur') },
+  paystack: { Fake: FakePaystack, create: paystack, ...hosted('ngn') },
+  razorpay: { Fake: FakeRazorpay, create: razorpay, ...hosted('inr') },
 }
 export type Name = keyof typeof SETUPS
 export const CARDS = ['checkoutCom', 'mollieCards', 'square'] as const
-export const FORMS = ['mollie', 'paystack', 'razorpay'] as const
-export const NAMES = [...CARDS, ...FORMS]
+export const HOSTED = ['mollie', 'paystack', 'razorpay'] as const
+export const NAMES = [...CARDS, ...HOSTED]
 
 interface ShopOptions {
   readonly id?: string
@@ -84,7 +84,7 @@ export function openShopAt<N extends Name>(name: N, options: ShopOptions = {}) {
     readWarnings: () => warned.mock.calls.flat().map(String),
     /** Starts a payment that stays open. */
     begin: () => pay(waitingToken),
-    /** Clicks, and pays in the form if there is one. */
+    /** Clicks, and pays in the session if there is one. */
     buy: async () => {
       await pay()
       if (provider.payments.length > 0) provider.pay()

@@ -3,7 +3,7 @@ import { InvalidInputError } from 'billonce'
 import { describe, expect, test } from 'vitest'
 import { virtualTime } from '../../../support/world.ts'
 import { createTry, ORDER } from '../shop.ts'
-import { CARDS, FORMS, NAMES, openShopAt, returnUrl, SETUPS } from './provider-shop.ts'
+import { CARDS, HOSTED, NAMES, openShopAt, returnUrl, SETUPS } from './provider-shop.ts'
 import type { Name } from './provider-shop.ts'
 
 virtualTime()
@@ -82,7 +82,7 @@ describe('order IDs', () => {
     await expectNothingSent(openShopAt(name, { id: 'x'.repeat(limit + 1) }), RegExp(`${limit} characters.*${field}`))
   })
 
-  test.each(FORMS)('%s: takes the longest ID that billonce does', async (name) => {
+  test.each(HOSTED)('%s: takes the longest ID that billonce does', async (name) => {
     expect(await openShopAt(name, { id: '注'.repeat(255) }).buy()).toBe('200 succeeded 5000')
     expect(await openShopAt(name, { id: 'x'.repeat(256) }).pay()).toMatch(/^40/)
   })
@@ -116,7 +116,7 @@ describe('fields', () => {
     expect((await response.json()).nextAction).toEqual({ data: { order_id: 'order_1', amount: 5000, currency: 'INR' } })
   })
 
-  test.each(FORMS)('%s: creates a second form for another price', async (name) => {
+  test.each(HOSTED)('%s: creates a second session for another price', async (name) => {
     const shop = openShopAt(name)
     await shop.pay()
     shop.order.amount = 6000
@@ -133,7 +133,7 @@ describe('fields', () => {
     ['square', 'EXTERNAL'],
     ['square', ' cash'],
     ...CARDS.map((name): [Name, string] => [name, 'hosted']),
-    ...FORMS.map((name): [Name, string] => [name, 'ok']),
+    ...HOSTED.map((name): [Name, string] => [name, 'ok']),
   ])('%s: sends nothing for the token %j', async (name, token) => {
     await expectNothingSent(openShopAt(name), /paymentMethod/, token)
   })

@@ -12,7 +12,7 @@ import type {
 } from '../../../support/providers/index.ts'
 import { settled, virtualTime } from '../../../support/world.ts'
 import { ORDER } from '../shop.ts'
-import { CARDS, FORMS, NAMES, openShopAt, SETUPS } from './provider-shop.ts'
+import { CARDS, HOSTED, NAMES, openShopAt, SETUPS } from './provider-shop.ts'
 import type { Name } from './provider-shop.ts'
 
 virtualTime()
@@ -112,7 +112,7 @@ describe('statuses', () => {
     expect(shop.receipts).toEqual([])
   })
 
-  test.each(FORMS)('%s: a failed attempt keeps the form, and the next one ships', async (name) => {
+  test.each(HOSTED)('%s: a failed attempt keeps the session, and the next one ships', async (name) => {
     const shop = openShopAt(name)
     const page = await shop.pay()
     expect(page).toBe(`200 requires_action${name === 'razorpay' ? '' : ` ${shop.provider.latest.url}`}`)
@@ -203,7 +203,7 @@ describe('the amount that a payment has settled', () => {
       payAnd((at) => (at.refund(at.latest, 1999), at.chargeBack(at.latest, 3001))),
     ],
     ['mollie', 'another currency', 'held', payWith({ amount: { currency: 'GBP', value: '50.00' } })],
-    ['paystack', "a fee at the shopper's expense", 'paid', (at) => at.payWithFee(175)],
+    ['paystack', "a fee at the customer's expense", 'paid', (at) => at.payWithFee(175)],
     ['paystack', 'a fee and requested_amount as a string', 'paid', payWith({ amount: 5175, requested_amount: '5000' })],
     ['paystack', 'requested_amount null', 'paid', payWith({ requested_amount: null })],
     ['paystack', 'less than requested', 'held', (at) => at.capture(at.latest, 4000)],
