@@ -2,7 +2,7 @@
 import type { EntryState } from 'billonce/admin'
 import { loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect } from 'vitest'
-import { coffee, advanceTime, settled, setUp, listAllEntries } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 export const HOUR_MS = 3_600_000

@@ -9,7 +9,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { interceptJournal, MAX_LEASE_MS } from '../core/delivery/fault-injection.ts'
-import { BASE_URL, advanceTime, settled } from '../support/world.ts'
+import { advanceTime, BASE_URL, settled } from '../support/world.ts'
 
 /** Strings that must never appear in an event, span or metric. */
 export const SECRETS = [

@@ -4,7 +4,7 @@ import { retryRejected } from 'billonce/admin'
 import { loseResponse } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../support/world.ts'
 import { runEventScenario } from './event-scenario.ts'
 
 virtualTime()

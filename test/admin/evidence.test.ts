@@ -14,7 +14,7 @@ import { createFakeApi, loseResponse, savedFailure, status, wrongReceipt } from 
 import { describe, expect, test, vi } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { removeTree } from '../support/files.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 import {
   charged,

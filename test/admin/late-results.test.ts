@@ -4,7 +4,7 @@ import type { BillingClientOptions } from 'billonce'
 import { findAlerts, recordEvidence } from 'billonce/admin'
 import type { EvidenceInput } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -4,7 +4,7 @@ import type { EntriesFilter } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { DAY_MS } from '../../src/core/model/time.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

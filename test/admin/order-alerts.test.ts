@@ -27,7 +27,7 @@ import { HostedShop } from '../addons/stripe/checkout/hosted-shop.ts'
 import { chairs, entryOf, openShop } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
 import { backUp, createJournal, restore } from '../addons/stripe/simulation/database.ts'
-import { advanceTime, settled, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, listAllEntries, settled, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

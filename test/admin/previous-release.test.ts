@@ -6,7 +6,7 @@ import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'
 import { beforeAll, describe, expect, test } from 'vitest'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -2,7 +2,7 @@
 import { prune, recordEvidence } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime, recordNotApplied } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, recordNotApplied, settled, setUp, virtualTime } from '../support/world.ts'
 import { DAY_MS, inStateOf, order, ref, stored, webhook } from './entry-states.ts'
 
 virtualTime()

@@ -8,7 +8,7 @@ import type { JournalStore } from 'billonce/extend'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { removeTree } from '../support/files.ts'
-import { coffee, setUp, listAllEntries } from '../support/world.ts'
+import { coffee, listAllEntries, setUp } from '../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000 })
 

@@ -3,7 +3,7 @@ import { standard } from 'billonce'
 import { prune, retryRejected } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { advanceTime, setUp, settled, listAllEntries, virtualTime, recordNotApplied } from '../support/world.ts'
+import { advanceTime, listAllEntries, recordNotApplied, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -11,7 +11,7 @@ import type { Fault } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { billonce, temporaryFolder } from '../cli/cli.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 const order = { operationId: 'order-1' }
 const lost = loseResponse({ attempt: 1 })

@@ -2,7 +2,7 @@
 import { retryOperation } from 'billonce/admin'
 import { expect, test } from 'vitest'
 import { HOUR_MS } from '../../src/core/model/time.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -2,7 +2,7 @@
 import { retryRejected } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, advanceTime, setUp, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -8,7 +8,7 @@ import { prune, recordEvidence, retryRejected } from 'billonce/admin'
 import { delay, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime, recordNotApplied } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, recordNotApplied, settled, setUp, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()

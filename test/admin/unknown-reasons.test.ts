@@ -11,13 +11,13 @@ import type { Fault } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { expectIdenticalRequests, MAX_LEASE_MS, startCrashableClient } from '../core/delivery/fault-injection.ts'
 import {
-  coffee,
   advanceTime,
+  coffee,
   flushPending,
+  listAllEntries,
   SCOPE,
   settled,
   setUp,
-  listAllEntries,
   virtualTime,
 } from '../support/world.ts'
 import type { World } from '../support/world.ts'

@@ -7,7 +7,7 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { openShop as openStripeShop } from '../addons/stripe/shop.ts'
 import { fakeBrowser } from '../browser/checkout-page.ts'
 import { DIGITS, MONGOOSE_VALUES } from '../support/object-ids.ts'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../support/world.ts'
 import { createTry, openShop, summarize } from './checkout/shop.ts'
 
 virtualTime()

@@ -10,7 +10,7 @@ import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { getOperationStore, OperationQuery } from '../../src/browser/operation-store.ts'
 import type { OperationState, ListQuery, OperationIdentity } from '../../src/browser/operation-store.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
-import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -3,7 +3,7 @@ import { createOperationStore } from 'billonce/browser'
 import type { OpenOperationsFilter } from 'billonce/react'
 import { expect, test, vi } from 'vitest'
 import { getOperationStore } from '../../src/browser/operation-store.ts'
-import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 import { fakeBrowser } from './checkout-page.ts'
 
 virtualTime()

@@ -3,7 +3,7 @@ import type { BillingClient } from 'billonce'
 import { meter } from 'billonce/meter'
 import { expect, test } from 'vitest'
 import { isProxy, reactive, readonly, ref } from 'vue'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

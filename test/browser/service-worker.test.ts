@@ -6,7 +6,7 @@ import { requestSync, resumeInWorker, resumeOnSync } from 'billonce/service-work
 import type { ResumeOnSyncOptions } from 'billonce/service-worker'
 import { stall, status } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { advanceTime, flushPending, setUp, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()

@@ -14,7 +14,7 @@ import type { Page } from '../../src/core/journal/store.ts'
 import { HOUR_MS, MINUTE_MS } from '../../src/core/model/time.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
 import { matchEveryField } from '../support/strict-journal.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

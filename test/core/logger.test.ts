@@ -4,7 +4,7 @@ import { afterEach, expect, test, vi } from 'vitest'
 import { writeLog } from '../../src/core/model/logger.ts'
 import { warnOnce } from '../../src/core/model/warn-once.ts'
 import { loadBundled } from '../support/load-bundled.ts'
-import { coffee, advanceTime, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, settled, virtualTime } from '../support/world.ts'
 import { fail, MINUTE_MS, order, setUpShop } from './settled/shop.ts'
 
 virtualTime()

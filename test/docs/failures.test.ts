@@ -21,7 +21,7 @@ import {
 import type { Fault } from 'billonce/testing'
 import { afterEach, expect, test, vi } from 'vitest'
 import { outageOf } from '../support/outage.ts'
-import { coffee, advanceTime, setUp, settled, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()

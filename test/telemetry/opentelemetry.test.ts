@@ -6,7 +6,7 @@ import type { BillingEvent, Listener } from 'billonce'
 import { instrument, operationContextOf } from 'billonce/opentelemetry'
 import { loseResponse, stall } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 import { runEventScenario } from '../admin/event-scenario.ts'
 import { createTelemetry, useAsyncContext } from './in-memory-sdk.ts'
 

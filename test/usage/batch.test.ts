@@ -10,7 +10,7 @@ import { chaos, cutBody, delay, loseRequest, loseResponse, resetAfter, savedFail
 import type { Fault, LedgerRequest, Receiver, ReceiverOptions, Route, StatusOptions } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { casesOfRun } from '../support/length.ts'
-import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../support/world.ts'
 import type { World } from '../support/world.ts'
 
 virtualTime()

@@ -9,7 +9,7 @@ import { describe, expect, test, vi } from 'vitest'
 import { addQuantities } from '../../src/core/model/money.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
 import { fc } from '../support/fast-check.ts'
-import { BASE_URL, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../support/world.ts'
+import { advanceTime, BASE_URL, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
 

@@ -5,7 +5,7 @@
 import { createBillingClient } from 'billonce'
 import { reconcile, recordEvidence } from 'billonce/admin'
 import { expect, test } from 'vitest'
-import { settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { listAllEntries, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 
 virtualTime()

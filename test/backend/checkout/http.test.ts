@@ -6,7 +6,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { DAY_MS } from '../../../src/core/model/time.ts'
 import { cardDialect } from '../../support/card-provider.ts'
 import { findFreePort } from '../../support/free-port.ts'
-import { advanceTime, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, listAllEntries, settled, virtualTime } from '../../support/world.ts'
 import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
 
 const alter = (init: RequestInit): Request => new Request(createTry('ok'), init)

@@ -12,7 +12,7 @@ import { byKey, cardDialect } from '../../support/card-provider.ts'
 import { loseRequest, loseResponse, respondWith } from '../../support/providers/index.ts'
 import type { Fault } from '../../support/providers/index.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../../support/releases.ts'
-import { advanceTime, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, listAllEntries, settled, virtualTime } from '../../support/world.ts'
 import { describeSessions, sessionDialect, linkTo, openSessionShop } from './session-shop.ts'
 import { CHARGES_URL, createTry, openShop, ORDER, ref, summarize } from './shop.ts'
 

@@ -21,7 +21,7 @@ import { installPackage } from '../../support/installed-package.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
 import type { MongoServer } from '../../support/mongodb.ts'
 import { FakeRazorpay } from '../../support/providers/index.ts'
-import { BASE_URL, coffee, SCOPE, setUp, listAllEntries } from '../../support/world.ts'
+import { BASE_URL, coffee, listAllEntries, SCOPE, setUp } from '../../support/world.ts'
 
 const usage = { meter: 'exports', quantity: 3 }
 

@@ -11,7 +11,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi 
 import { casesOfRun } from '../../support/length.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
-import { BASE_URL, coffee, SCOPE, listAllEntries } from '../../support/world.ts'
+import { BASE_URL, coffee, listAllEntries, SCOPE } from '../../support/world.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 

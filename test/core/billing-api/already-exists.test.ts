@@ -4,7 +4,7 @@ import { recordEvidence } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { BASE_URL, coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -8,7 +8,7 @@ import { afterEach, describe, expect, test, vi } from 'vitest'
 import { cloneAndKeep } from '../../support/clone.ts'
 import { OwnServer, toResponse } from '../../support/own-server.ts'
 import type { Canned } from '../../support/own-server.ts'
-import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 afterEach(() => void vi.unstubAllGlobals())

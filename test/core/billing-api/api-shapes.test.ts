@@ -5,7 +5,7 @@ import { findAlerts } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
 import { OwnServer } from '../../support/own-server.ts'
 import type { Canned } from '../../support/own-server.ts'
-import { BASE_URL, coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

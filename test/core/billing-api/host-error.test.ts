@@ -7,7 +7,7 @@ import { lago, metronome, openMeter, orb, polar } from 'billonce/usage'
 import { describe, expect, test, vi } from 'vitest'
 import { DAY_MS } from '../../../src/core/model/time.ts'
 import { DISABLED_DEPLOYMENT } from '../../support/host-error.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import { FakeProvider } from '../../usage/fake-provider.ts'
 
 virtualTime()

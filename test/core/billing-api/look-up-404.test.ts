@@ -6,7 +6,7 @@ import { backend, standard } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()

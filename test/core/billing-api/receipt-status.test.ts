@@ -7,7 +7,7 @@ import type { BillingEvent } from 'billonce'
 import { reconcile, recordEvidence } from 'billonce/admin'
 import { loseResponse, wrongReceipt } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()

@@ -8,7 +8,7 @@ import type { NotSucceededError, Outcome } from 'billonce'
 import { retryRejected } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

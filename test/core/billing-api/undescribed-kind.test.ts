@@ -6,7 +6,7 @@ import type { Dialect, JournalStore } from 'billonce/extend'
 import { createTenants } from 'billonce/tenants'
 import { expect, test, vi } from 'vitest'
 import { OwnServer } from '../../support/own-server.ts'
-import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -2,7 +2,7 @@
 import { backend, NotCancelableError } from 'billonce'
 import { expect, test } from 'vitest'
 import { outageOf } from '../../support/outage.ts'
-import { coffee, advanceTime, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

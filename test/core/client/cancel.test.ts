@@ -5,7 +5,7 @@ import { findAlerts, retryAll, retryOperation } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
-import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -6,7 +6,7 @@ import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { delay, loseResponse } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()

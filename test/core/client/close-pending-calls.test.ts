@@ -4,7 +4,7 @@ import { fetchInBatches, standardBatches } from 'billonce/batch'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
 import { expect, test } from 'vitest'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()

@@ -3,7 +3,7 @@ import type { BillingEvent } from 'billonce'
 import { cutBody, loseResponse, savedFailure, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
-import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -30,7 +30,7 @@ import {
   startCrashableClient,
 } from '../delivery/fault-injection.ts'
 import type { Process } from '../delivery/fault-injection.ts'
-import { coffee, advanceTime, flushPending, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

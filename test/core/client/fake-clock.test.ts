@@ -4,7 +4,7 @@ import { meter } from 'billonce/meter'
 import { stripeUsage } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import { describe, expect, test, vi } from 'vitest'
-import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -4,7 +4,7 @@ import type { EntryState } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
-import { coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -16,14 +16,14 @@ import {
   slowJournal,
 } from '../delivery/fault-injection.ts'
 import {
+  advanceTime,
   BASE_URL,
   coffee,
-  advanceTime,
   flushPending,
+  listAllEntries,
   SCOPE,
   settled,
   setUp,
-  listAllEntries,
   virtualTime,
 } from '../../support/world.ts'
 

@@ -7,7 +7,7 @@ import { createBillingClient, memoryJournal } from 'billonce'
 import { prune } from 'billonce/admin'
 import { expect, test, vi } from 'vitest'
 import { getInternals } from '../../../src/core/client/internals.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 const DAY_MS = 86_400_000
 const OPERATIONS_A_ROUND = 1000

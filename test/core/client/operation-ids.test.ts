@@ -7,12 +7,12 @@ import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 import {
-  coffee,
   advanceTime,
-  settled,
-  setUp,
+  coffee,
   listAllEntries,
   recordNotApplied,
+  settled,
+  setUp,
   virtualTime,
 } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'

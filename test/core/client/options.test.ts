@@ -5,7 +5,7 @@ import { listEntries, prune, reconcile } from 'billonce/admin'
 import { createFakeApi, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -5,13 +5,13 @@ import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { interceptJournal } from '../delivery/fault-injection.ts'
 import {
-  coffee,
   advanceTime,
+  coffee,
+  listAllEntries,
+  recordNotApplied,
   settled,
   setUp,
-  listAllEntries,
   virtualTime,
-  recordNotApplied,
 } from '../../support/world.ts'
 
 virtualTime()

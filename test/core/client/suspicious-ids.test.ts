@@ -2,7 +2,7 @@
 import { meter } from 'billonce/meter'
 import { loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 
 virtualTime()

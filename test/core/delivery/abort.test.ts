@@ -2,7 +2,7 @@
 import { defineWrite, DeliveryAbortedError, memoryJournal } from 'billonce'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests, slowJournal } from './fault-injection.ts'
 
 virtualTime()

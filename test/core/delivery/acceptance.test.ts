@@ -2,7 +2,7 @@
 import { InvalidInputError, standard } from 'billonce'
 import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, flushPending, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -12,7 +12,7 @@ import {
   slowJournal,
   startCrashableClient,
 } from './fault-injection.ts'
-import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -10,7 +10,7 @@ import { expect, test } from 'vitest'
 import { shareOf } from '../../support/length.ts'
 import { forEachSeed } from '../../support/replay.ts'
 import { seeded } from '../../support/seeded.ts'
-import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from './fault-injection.ts'
 
 virtualTime()

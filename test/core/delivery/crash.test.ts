@@ -8,7 +8,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import {
   createJournalError,
   expectIdenticalRequests,

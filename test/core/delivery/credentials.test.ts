@@ -3,7 +3,7 @@ import { createBillingClient, InvalidInputError, unwrap } from 'billonce'
 import type { Credentials, CredentialsOption, CredentialsRequest } from 'billonce'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, advanceTime, SCOPE, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
 
 virtualTime()

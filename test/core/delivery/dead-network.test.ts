@@ -7,7 +7,7 @@ import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 beforeEach(() => {

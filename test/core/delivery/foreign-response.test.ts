@@ -9,7 +9,7 @@ import type { JsonObject } from '../../../src/core/model/json.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { OwnServer, toResponse } from '../../support/own-server.ts'
 import type { Canned } from '../../support/own-server.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -5,7 +5,7 @@
 import { standard } from 'billonce'
 import { createFakeApi, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -6,7 +6,7 @@ import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { createJournalError, expectIdenticalRequests, interceptJournal } from './fault-injection.ts'
 import type { Method } from './fault-injection.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

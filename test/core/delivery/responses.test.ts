@@ -17,14 +17,14 @@ import {
 import type { Fault } from 'billonce/testing'
 import { afterEach, expect, test, vi } from 'vitest'
 import {
+  advanceTime,
   BASE_URL,
   coffee,
-  advanceTime,
+  listAllEntries,
+  recordNotApplied,
   settled,
   setUp,
-  listAllEntries,
   virtualTime,
-  recordNotApplied,
 } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
 

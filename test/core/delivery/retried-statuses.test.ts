@@ -8,7 +8,7 @@ import { stripeUsage } from 'billonce/stripe'
 import { lago, orb } from 'billonce/usage'
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../support/length.ts'
-import { coffee, advanceTime, setUp, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

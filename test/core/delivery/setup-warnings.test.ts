@@ -7,7 +7,7 @@ import { createTenants } from 'billonce/tenants'
 import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { OwnServer } from '../../support/own-server.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, virtualTime, recordNotApplied } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, recordNotApplied, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 // Each test is a new process, as far as `warnOnce` can tell.
 const current = vi.hoisted(() => ({ warnOnce: (_message: string): void => {} }))

@@ -3,7 +3,7 @@ import { memoryJournal, standard } from 'billonce'
 import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { interceptJournal } from './fault-injection.ts'
-import { coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -1,6 +1,6 @@
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -2,7 +2,7 @@
 import { createBillingClient, InvalidInputError, standard } from 'billonce'
 import { delay, loseResponse, stall, status } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from './fault-injection.ts'
 
 virtualTime()

@@ -8,14 +8,14 @@ import type { JournalStore } from 'billonce/extend'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import {
+  advanceTime,
   BASE_URL,
   coffee,
-  advanceTime,
   flushPending,
+  listAllEntries,
   SCOPE,
   settled,
   setUp,
-  listAllEntries,
   virtualTime,
 } from '../../support/world.ts'
 import { inPage } from './fake-page.ts'

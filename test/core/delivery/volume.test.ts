@@ -4,7 +4,7 @@ import type { BillingClient } from 'billonce'
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../support/length.ts'
-import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal } from './fault-injection.ts'
 
 virtualTime()

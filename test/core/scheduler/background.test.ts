@@ -3,7 +3,7 @@ import { defineWrite, standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
-import { coffee, advanceTime, flushPending, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
 import { inPage } from '../delivery/fake-page.ts'
 

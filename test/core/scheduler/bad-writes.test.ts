@@ -7,7 +7,7 @@ import { stall, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
-import { BASE_URL, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { interceptJournal } from '../delivery/fault-injection.ts'
 

@@ -2,7 +2,7 @@
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import { coffee, advanceTime, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -7,7 +7,7 @@ import { status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
 import { casesOfRun } from '../../support/length.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()

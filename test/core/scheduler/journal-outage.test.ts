@@ -4,7 +4,7 @@ import { postgresJournal } from 'billonce/postgres'
 import { createTenants } from 'billonce/tenants'
 import { status } from 'billonce/testing'
 import { beforeEach, describe, expect, test } from 'vitest'
-import { BASE_URL, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, settled, setUp, virtualTime } from '../../support/world.ts'
 
 const MINUTE_MS = 60_000
 const SCOPES = ['a/test', 'b/test', 'c/test']

@@ -13,13 +13,13 @@ import { byKey, cardDialect, CardProvider } from '../../support/card-provider.ts
 import { loseResponse, respondWith } from '../../support/providers/index.ts'
 import { isFull } from '../../support/length.ts'
 import {
-  coffee,
   advanceTime,
+  coffee,
+  listAllEntries,
+  recordNotApplied,
   settled,
   setUp as setUpWorld,
-  listAllEntries,
   virtualTime,
-  recordNotApplied,
 } from '../../support/world.ts'
 
 virtualTime()

@@ -10,7 +10,7 @@ import { DAY_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { OutageGate } from '../../../src/core/tenants/outage-gate.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { seeded } from '../../support/seeded.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 beforeEach(() => {

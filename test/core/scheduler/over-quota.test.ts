@@ -2,7 +2,7 @@
 /** One customer who is over quota does not keep the others in the backoff of an outage. */
 import { createBillingClient, memoryJournal } from 'billonce'
 import { expect, test } from 'vitest'
-import { BASE_URL, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

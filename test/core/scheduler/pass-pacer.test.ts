@@ -6,7 +6,7 @@ import { createTenants } from 'billonce/tenants'
 import type { Tenants } from 'billonce/tenants'
 import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import { BASE_URL, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

@@ -4,7 +4,7 @@ import { createTenants } from 'billonce/tenants'
 import { delay, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()

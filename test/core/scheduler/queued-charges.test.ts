@@ -8,7 +8,7 @@ import { delay, pglitePool, status } from 'billonce/testing'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { openShop } from '../../backend/checkout/shop.ts'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

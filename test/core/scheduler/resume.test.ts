@@ -3,7 +3,7 @@ import type { ResumeProgress } from 'billonce'
 import { listEntries } from 'billonce/admin'
 import { loseResponse, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
 
 virtualTime()

@@ -2,7 +2,7 @@
 import { memoryJournal } from 'billonce'
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { coffee, advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 import { interceptJournal } from '../delivery/fault-injection.ts'

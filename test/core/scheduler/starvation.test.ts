@@ -5,7 +5,7 @@
 // @module-tag full
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 

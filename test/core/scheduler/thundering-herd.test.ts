@@ -5,7 +5,7 @@ import { createFakeApi } from 'billonce/testing'
 import type { Receiver } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { isLong } from '../../support/length.ts'
-import { BASE_URL, coffee, advanceTime, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 

@@ -2,7 +2,7 @@
 import type { BillingClient } from 'billonce'
 import { createTenants } from 'billonce/tenants'
 import { describe, expect, test, vi } from 'vitest'
-import { BASE_URL, coffee, advanceTime, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, settled, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
 import { fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'
 import { signedOut, sleep, withoutHandler } from './shop.ts'

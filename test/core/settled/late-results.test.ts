@@ -12,7 +12,7 @@ import {
 import { meter } from 'billonce/meter'
 import { loseResponse, status, wrongReceipt } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test } from 'vitest'
-import { BASE_URL, coffee, advanceTime, SCOPE, settled, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, startCrashableClient } from '../delivery/fault-injection.ts'
 import type { CrashPoint } from '../delivery/fault-injection.ts'
 import { byAda, declined, fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'

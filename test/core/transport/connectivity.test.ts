@@ -2,7 +2,7 @@
 import type { BillingClientOptions } from 'billonce'
 import { createFakeApi } from 'billonce/testing'
 import { afterEach, describe, expect, test, vi } from 'vitest'
-import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
 
 virtualTime()

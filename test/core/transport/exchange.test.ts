@@ -9,7 +9,7 @@ import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createRuntime } from '../../../src/core/runtime.ts'
 import { send } from '../../../src/core/transport/exchange.ts'
 import type { Transport } from '../../../src/core/transport/transport.ts'
-import { BASE_URL, coffee, advanceTime, settled, setUp, listAllEntries, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 
 const order = { operationId: 'order-1' }

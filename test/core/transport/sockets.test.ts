@@ -10,7 +10,7 @@ import { startServer } from 'billonce/testing/server'
 import type { ServerOptions } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
 import { describe, expect, test } from 'vitest'
-import { coffee, setUp, listAllEntries } from '../../support/world.ts'
+import { coffee, listAllEntries, setUp } from '../../support/world.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 
 const order = { operationId: 'order-1' }

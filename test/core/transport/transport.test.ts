@@ -27,7 +27,7 @@ import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
-import { coffee, setUp, listAllEntries } from '../../support/world.ts'
+import { coffee, listAllEntries, setUp } from '../../support/world.ts'
 
 const [major = '', minor] = (process.versions['undici'] ?? '').split('.')
 

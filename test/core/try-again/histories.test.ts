@@ -5,7 +5,7 @@
 import { createBillingClient, memoryJournal } from 'billonce'
 import { expect, test } from 'vitest'
 import { isFull } from '../../support/length.ts'
-import { BASE_URL, advanceTime, SCOPE, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createDialect, ShopServer, withCard } from './server.ts'
 import type { Middleware } from './server.ts'
 
