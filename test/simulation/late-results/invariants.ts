@@ -4,7 +4,7 @@ import type { Evidence } from '../../../src/core/model/evidence.ts'
 import { decideOpening } from '../../../src/core/model/opening.ts'
 import type { Verdict } from '../../../src/core/model/verdict.ts'
 import { toFinding, toWebhook } from './servers.ts'
-import { hasDecision, PAUSE_MS, storeEvidence, storeResponse } from './state.ts'
+import { hasDecision, isClosedSession, PAUSE_MS, storeEvidence, storeResponse } from './state.ts'
 import type { State } from './state.ts'
 import { isPayable } from './steps.ts'
 import type { Step } from './steps.ts'
@@ -18,10 +18,14 @@ export const STEP_FAULTS = {
 
   'a false "no"': ({ after }) =>
     ['rejected', 'canceled'].includes(after.entry.state) &&
+    !isClosedSession(after) &&
     after.payments.some((payment) => payment.status === 'paid' || isPayable(after, payment)),
 
-  'the outcome is not handled once': ({ after: { entry, handled } }) =>
-    !entry.contradiction && handled.join() !== (isFinal(entry) ? entry.state : ''),
+  'the outcome is not handled once'({ after: { entry, handled, server } }) {
+    const isPaidAfterClosing = server.isHosted && entry.state === 'succeeded' && handled[0] === 'rejected'
+    const runs = isPaidAfterClosing ? handled.slice(1) : handled
+    return !entry.contradiction && runs.join() !== (isFinal(entry) ? entry.state : '')
+  },
 
   'the caller loses its response': ({ after, response }) =>
     response?.kind === 'succeeded' &&
@@ -44,6 +48,11 @@ export const STATE_FAULTS = {
 
   'the last webhook does not settle': (state) =>
     awaitsResult(state) && !settles(state, state.webhooks.at(-1)!.evidence),
+
+  'a payment in a closed payment session is missed': (state) =>
+    isClosedSession(state) &&
+    state.payments[0]?.status === 'paid' &&
+    storeEvidence(later(state), state.webhooks.at(-1)!.evidence).entry.state !== 'succeeded',
 
   'another payment is missed': (state) =>
     missesEvidence(state, toWebhook({ ...OTHER, status: 'paid' }, state.nowMs)) ||
@@ -91,11 +100,13 @@ function settles(state: State, evidence: Evidence): boolean {
 }
 
 function missesEvidence(state: State, evidence: Evidence): boolean {
-  return isFinal(state.entry) && !storeEvidence(later(state), evidence).entry.contradiction
+  return isFinal(state.entry) && !isClosedSession(state) && !storeEvidence(later(state), evidence).entry.contradiction
 }
 
 function missesResponse(state: State, response: Verdict): boolean {
-  return isFinal(state.entry) && !storeResponse(later(state), 1, response).entry.contradiction
+  return (
+    isFinal(state.entry) && !isClosedSession(state) && !storeResponse(later(state), 1, response).entry.contradiction
+  )
 }
 
 function missesReversal(state: State, afterSuccessMs: number): boolean {

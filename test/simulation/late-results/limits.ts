@@ -27,12 +27,6 @@ export const LIMITS: Readonly<Record<string, Limit>> = {
       evidence?.source === 'look-up' && evidence.found === 'not-applied' && payments.length === 2,
   },
 
-  "one card's failure ends a payment session whose success is not stored yet": {
-    faults: ['a false "no"'],
-    applies: ({ evidence }, { entry, payments }) =>
-      evidence?.source === 'webhook' && entry.state === 'accepted' && payments[0]?.hasFailedCard === true,
-  },
-
   'without IDs, a second payment passes for the first': {
     faults: ['another payment is missed'],
     applies: ({ after }) => after.server.ids === 'none' && after.entry.state === 'succeeded',
@@ -46,6 +40,12 @@ export const LIMITS: Readonly<Record<string, Limit>> = {
   'after a decision, a second failure passes for a duplicate': {
     faults: ['a reversal is missed', 'a reversal before the success was stored is missed'],
     applies: ({ after }) => hasDecision(after) && after.entry.evidence.some(({ found }) => found === 'not-applied'),
+  },
+
+  'so does a reversal, if only a slow response has reported the payment in a closed payment session': {
+    faults: ['a reversal is missed'],
+    applies: ({ after: { entry, handled, server } }) =>
+      server.isHosted === true && handled[0] === 'rejected' && entry.evidence.at(-1)?.found === 'not-applied',
   },
 
   'a decision that ends a contradiction runs the handler again': {

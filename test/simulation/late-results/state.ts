@@ -85,7 +85,18 @@ export function storeEvidence(state: State, evidence: Evidence): State {
   const judgement = judgeEvidence(state.entry, evidence, rules, state.nowMs)
   if ('refuse' in judgement || judgement.take === 'nothing') return state
 
-  return storeEvent(state, { kind: 'evidence', evidence, take: judgement.take })
+  return storeEvent(state, { kind: 'evidence', evidence: keepSessionPayable(state, evidence), take: judgement.take })
+}
+
+/** As in `recordEvidence`, a failure only closes an open payment session. A later payment in it still counts. */
+function keepSessionPayable({ entry, server }: State, evidence: Evidence): Evidence {
+  if (!server.isHosted || entry.state !== 'accepted' || evidence.found !== 'not-applied') return evidence
+
+  return { ...evidence, rejection: { ...evidence.rejection, ofOneTry: true } }
+}
+
+export function isClosedSession({ entry }: State): boolean {
+  return entry.state === 'rejected' && entry.rejection.ofOneTry === true
 }
 
 /**
