@@ -82,7 +82,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
     'paying an old and a new session runs the handler for both, and raises paid-twice',
     { tags: 'full' },
     async () => {
-      const { provider, amounts, parcels, servers, clickAll, listAlerts } = await setUp()
+      const { provider, amounts, parcels, servers, start, clickAll, listAlerts } = await setUp()
 
       for (const order of ORDERS) {
         await clickAll(order, AMOUNT)
@@ -106,6 +106,10 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
         }),
       )
       expect(provider.charges).toHaveLength(2 * ORDERS.length)
+
+      // A server that finds the other one running this order's handler leaves the second payment to the next scan. A new
+      // server makes that scan at once.
+      await start({ callsStart: true })
       await expect.poll(() => parcels.toSorted(), SOON).toEqual(provider.charges.map(({ id }) => id).toSorted())
       expect(await listAlerts()).toEqual(ORDERS.map(() => 'paid-twice'))
     },
