@@ -19,6 +19,7 @@ export const RELEASES = {
   '0.12.0': '78d5217e',
   '0.13.0': 'e2d0adc2',
   '0.14.0': 'f54c7563',
+  '0.15.0': '75394792',
 }
 export type Release = keyof typeof RELEASES
 export const ALL_RELEASES = Object.keys(RELEASES) as Release[]
