@@ -2,7 +2,7 @@
  * Every sequence of a few everyday steps, at eight kinds of server. The application follows the two rules of `tryAgain`:
  * its processes share a journal, and it does not call for an order that its own data shows as paid.
  */
-import { createBillingClient, memoryJournal } from 'billonce'
+import { createBillingClient, memoryJournal, RevisionRefusedError } from 'billonce'
 import { expect, test } from 'vitest'
 import { isFull } from '../../support/length.ts'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
@@ -13,9 +13,13 @@ virtualTime()
 
 type Mistake = 'does not check its own data' | 'has a journal for each process'
 
-function createShop(middleware: Middleware, mistake?: Mistake) {
+interface Setup extends Middleware {
+  readonly operationIds?: 'shared' | 'local'
+}
+
+function createShop({ operationIds, ...middleware }: Setup, mistake?: Mistake) {
   const server = new ShopServer(middleware)
-  const order = { parcels: 0 }
+  const order = { parcels: 0, needsLookUp: false }
   let tokens = 0
 
   function createJournals() {
@@ -30,6 +34,7 @@ function createShop(middleware: Middleware, mistake?: Mistake) {
         baseUrl: BASE_URL,
         scope: SCOPE,
         journal,
+        operationIds,
         fetch: server.fetch,
         dialect: createDialect(),
         onSettled: { charge: ({ status }) => void (order.parcels += Number(status === 'succeeded')) },
@@ -41,7 +46,12 @@ function createShop(middleware: Middleware, mistake?: Mistake) {
   /** A good card gets a new token on each click. */
   async function pay(process: 0 | 1, token = `good-${++tokens}`): Promise<void> {
     if (order.parcels > 0 && mistake !== 'does not check its own data') return
-    await processes[process]!.charge(withCard(token), { operationId: 'order-1', tryAgain: true })
+    try {
+      await processes[process]!.charge(withCard(token), { operationId: 'order-1', tryAgain: true })
+    } catch (error) {
+      if (!(error instanceof RevisionRefusedError)) throw error
+      order.needsLookUp = true
+    }
   }
 
   async function restart({ losesJournal = false } = {}): Promise<void> {
@@ -63,6 +73,7 @@ const STEPS = {
   'the bank lifts its block': async (shop) => (shop.server.isBankBlocking = false),
   'a restart': (shop) => shop.restart(),
   'a lost response': async (shop) => (shop.server.losses = 1),
+  'a 400 after charging': async (shop) => (shop.server.errorAfterEffect = [400, { error: 'No email was sent.' }]),
   'a lost journal': (shop) => shop.restart({ losesJournal: true }),
 } satisfies Record<string, (shop: ReturnType<typeof createShop>) => Promise<unknown>>
 type Step = keyof typeof STEPS
@@ -73,36 +84,45 @@ function listHistories(length: number): Step[][] {
 }
 
 /** Plays the steps a minute apart. At the end, the customer offers a good card. */
-async function play(history: readonly Step[], middleware: Middleware, mistake?: Mistake) {
-  const shop = createShop(middleware, mistake)
+async function play(history: readonly Step[], setup: Setup, mistake?: Mistake) {
+  const shop = createShop(setup, mistake)
   for (const step of [...history, 'a good card at A'] as const) {
     await settled<unknown>(STEPS[step](shop))
     await advanceTime(60_000)
   }
   await settled(shop.close())
 
-  return { charges: shop.server.effects.length, parcels: shop.order.parcels, requests: shop.server.requests }
+  return { charges: shop.server.effects.length, ...shop.order, requests: shop.server.requests }
 }
 
 const BOTH = [false, true]
 const SERVERS = BOTH.flatMap((storesDeclines) =>
   BOTH.flatMap((checksKeyFirst) => BOTH.map((comparesBodies) => ({ storesDeclines, checksKeyFirst, comparesBodies }))),
 )
+const SETUPS = (['shared', 'local'] as const).flatMap((operationIds) =>
+  SERVERS.map((server) => ({ ...server, operationIds })),
+)
 
-test.each(SERVERS)('an order is charged once at a server with %j', async (middleware) => {
+test.each(SETUPS)('an order is charged once with %j', async (setup) => {
   const faults: string[] = []
 
   for (const history of listHistories(isFull ? 3 : 2)) {
-    const { charges, parcels, requests } = await play(history, middleware)
+    // If the server forgets a key that has charged, and its 400 is lost too, even the same key charges again.
+    const has400 = history.includes('a 400 after charging')
+    const hasLoss = history.includes('a lost response') || history.includes('a lost journal')
+    if (has400 && hasLoss && !setup.storesDeclines) continue
+
+    const { charges, parcels, needsLookUp, requests } = await play(history, setup)
     const report = (fault: string) => faults.push(`${fault}: ${history.join(', ')}`)
 
     if (charges > 1) report('charged twice')
     if (parcels > charges) report('more parcels than charges')
+    if (needsLookUp && !has400) report('threw')
     if (history.includes('a lost journal')) continue
 
     const hasTwoBodies = requests.some((a) => requests.some((b) => a.key === b.key && a.body !== b.body))
     if (hasTwoBodies) report('one key with two bodies')
-    if (parcels === 0 && !history.includes('a lost response')) report('not shipped')
+    if (parcels === 0 && !hasLoss && !has400) report('not shipped')
   }
 
   expect(faults).toEqual([])

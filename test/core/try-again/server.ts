@@ -36,6 +36,8 @@ export class ShopServer {
   rejection: Result | undefined
   /** How many of the next responses are lost. */
   losses = 0
+  /** The response that the route's `catch` block sends after the next write has taken effect. */
+  errorAfterEffect: Result | undefined
   readonly #middleware: Middleware
   readonly #stored = new Map<string, { body: string; result: Result }>()
 
@@ -68,8 +70,12 @@ export class ShopServer {
     if (stored && comparesBodies && stored.body !== body) return [417, { error: 'Misuse of the idempotency key.' }]
     if (stored) return stored.result
 
-    const rejection = isBlocked ? DECLINE : this.rejection
-    if (!rejection) this.effects.push(params)
+    let rejection = isBlocked ? DECLINE : this.rejection
+    if (!rejection) {
+      this.effects.push(params)
+      rejection = this.errorAfterEffect
+      this.errorAfterEffect = undefined
+    }
 
     const result = rejection ?? [200, { status: 'paid', id: `pay_${this.effects.length}` }]
     if (!rejection || storesDeclines) this.#stored.set(key, { body, result })
