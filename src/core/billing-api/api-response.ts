@@ -76,7 +76,9 @@ export function classifyApiResponse(received: HttpReply, asked: Asked, rules: Ru
 
   // Only `read` judges a 2xx, so `standard()` must not warn about its status.
   const fallback = read && status < 300 ? NOT_A_RECEIPT : base.classify(reply, asked)
-  if (status >= 400 && isAboutEarlierRequest(reply, fallback)) return fallback
+  // Some servers echo the key in every response, so that alone does not keep a 417 from `read`.
+  const withoutEcho = { ...reply, headers: { ...reply.headers, 'idempotency-key': '' } }
+  if (status >= 400 && isAboutEarlierRequest(reply, base.classify(withoutEcho, asked))) return fallback
 
   const result = read && tryRead(read, asked.definition.kind, status, json)
   if (result?.status === 'rejected' && hasCause(result)) {

@@ -1,4 +1,4 @@
-/** express-idempotency reports a known key with another body only by a message, and the order may be paid. */
+/** express-idempotency reports a known key with another body by a message and a 417, and the order may be paid. */
 import { apiDialect, standard } from 'billonce'
 import { describe, expect, test } from 'vitest'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
@@ -23,5 +23,38 @@ describe.each([standard(), rejectsEveryError])('the dialect $name', (dialect) =>
     const outcome = await settled(billing.charge(coffee, { operationId: 'order-1' }))
 
     expect(outcome).toMatchObject({ status: 'unknown', reason: 'key-conflict', attempts: 1 })
+  })
+})
+
+describe('an error whose message is hidden', () => {
+  const namesNoError = apiDialect({
+    name: 'shop',
+    key: { header: 'Idempotency-Key' },
+    writes: { charge: { read: () => undefined } },
+  })
+  const conflict = { status: 'unknown', reason: 'key-conflict' }
+  const rejected = { status: 'rejected' }
+
+  test.each([
+    ['a key conflict as a 417 that echoes the key', standard(), 417, 'key-1', conflict],
+    ['a key conflict if read does not name it', namesNoError, 417, 'key-1', conflict],
+    ['a rejection if read names it', rejectsEveryError, 417, 'key-1', rejected],
+    [
+      'a rejection if recordedRefusals has it',
+      standard({ recordedRefusals: { charge: [417] } }),
+      417,
+      'key-1',
+      rejected,
+    ],
+    ['a rejection without the key', standard(), 417, '', rejected],
+    ['a rejection as a 400', standard(), 400, 'key-1', rejected],
+  ])('is %s', async (_, dialect, status, echo, expected) => {
+    const headers = echo ? { 'idempotency-key': echo } : {}
+    const fetch = async () => Response.json({ error: 'Something went wrong' }, { status, headers })
+    const { billing } = setUp({ client: { dialect, fetch } })
+
+    const outcome = await settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'key-1' }))
+
+    expect(outcome).toMatchObject(expected)
   })
 })
