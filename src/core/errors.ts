@@ -134,7 +134,8 @@ export interface JournalUnavailableDetails extends BillingErrorDetails {
 
 /**
  * The journal could not be read or written. The failed step sent nothing, but `sentByThisCall` is `true` if this call
- * had already made an attempt.
+ * had already made an attempt. The operation may still be stored and sent later, so repeat the call instead of billing
+ * it in another way.
  */
 export class JournalUnavailableError extends BillingError {
   /** @internal */

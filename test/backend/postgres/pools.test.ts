@@ -1,13 +1,15 @@
 /** A healthy database behind a pool that is exhausted, has dead connections, or caches reads. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { createInbox } from 'billonce/inbox'
 import { enqueueIn, postgresJournal } from 'billonce/postgres'
 import type { PostgresPool } from 'billonce/postgres'
 import { sampleEntry } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
-import { newDatabase } from '../../support/postgres.ts'
+import { findBouncer, newDatabase, startBouncer } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { coffee, setUp } from '../../support/world.ts'
+import { blocksOf, textOf } from '../../docs/markdown.ts'
 import { chairs, openShop } from '../../addons/stripe/shop.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
@@ -49,6 +51,55 @@ test('ten first transactions that hold all connections each enqueue a charge', {
   }
   await billing.resume()
   expect(fakeApi.ledger.effects).toHaveLength(9)
+})
+
+describe('a call at a full pool', () => {
+  /** Starts a charge that waits for the pool's only connection. The test moves the clock of its deadline. */
+  async function chargeAtFullPool({ timeoutMs = 20_000, connectionTimeoutMillis = 30_000 } = {}) {
+    const pool = openPool({ max: 1, connectionTimeoutMillis })
+    const { billing } = setUp({ journal: postgresJournal({ pool, schema, timeoutMs }) })
+    await billing.charge(coffee, { operationId: 'first' })
+    const held = await pool.connect()
+
+    vi.useFakeTimers({ toFake: ['performance'] })
+    onTestFinished(() => void vi.useRealTimers())
+    const result = billing.charge(coffee, { operationId: 'order-1' }).catch((error: unknown) => error)
+    while (pool.waitingCount === 0) await sleep(1)
+
+    return { held, result, find: () => billing.find({ kind: 'charge', operationId: 'order-1' }) }
+  }
+  const namesPool = { code: 'ERR_JOURNAL_UNAVAILABLE', message: expect.stringContaining('The pool gave no connection') }
+
+  test('stores nothing if it gets its connection with no time left', async () => {
+    const { held, result, find } = await chargeAtFullPool()
+
+    vi.advanceTimersByTime(19_900)
+    held.release()
+
+    expect(await result).toMatchObject({ ...namesPool, fault: 'timeout' })
+    expect(await find()).toBeUndefined()
+  })
+
+  test('succeeds if it gets its connection in time', async () => {
+    const { held, result } = await chargeAtFullPool()
+
+    vi.advanceTimersByTime(19_500)
+    held.release()
+
+    expect(await result).toMatchObject({ status: 'succeeded' })
+  })
+
+  test.for([{ timeoutMs: 3000 }, { connectionTimeoutMillis: 3000 }])(
+    'names the pool after %j',
+    { tags: 'full' },
+    async (limit) => {
+      const { held, result } = await chargeAtFullPool(limit)
+
+      vi.advanceTimersByTime(20_000)
+
+      expect(await result.finally(() => held.release())).toMatchObject(namesPool)
+    },
+  )
 })
 
 describe('after a freeze has killed all ten idle connections', () => {
@@ -189,3 +240,20 @@ test.each([
   const journal = postgresJournal({ pool: openPool({ options }), schema, migrate: false })
   expect((await shop.newBackend({ journal, onPaid() {} }).find('order-991'))?.status).toBe('paid')
 })
+
+test.runIf(findBouncer())(
+  "PgBouncer takes the manual's statement_timeout on the role, but none on the pool",
+  async () => {
+    const printed = blocksOf(textOf('docs/postgres.md'), 'sql').find(({ code }) => code.includes('statement_timeout'))!
+    // Other test files share the role.
+    const inThisDatabase = `ROLE CURRENT_USER IN DATABASE ${new URL(server.url).pathname.slice(1)}`
+    await openPool().query(printed.code.replace('ROLE app', inThisDatabase))
+    const bouncer = await startBouncer(server)
+    onTestFinished(() => bouncer.stop())
+    const showTimeout = (config = {}) =>
+      openPool({ connectionString: bouncer.url, ...config }).query('SHOW statement_timeout')
+
+    expect(await showTimeout()).toMatchObject({ rows: [{ statement_timeout: '70s' }] })
+    await expect(showTimeout({ statement_timeout: 70_000 })).rejects.toThrow('unsupported startup parameter')
+  },
+)
