@@ -65,8 +65,9 @@ test.for([0, 1])('ships a paid order once, after %i lost responses', async (lost
   expectPaidOnce()
 })
 
-test.for([0, 1])('takes another card after a decline and %i lost responses', async (lostResponses) => {
-  const { pay, shipped, expectPaidOnce } = await setUp({ lostResponses })
+test.for([0, 1])('with checksKeyFirst, takes another card after %i lost declines', async (lostResponses) => {
+  const options = { checksKeyFirst: true, keepsRejections: true }
+  const { pay, shipped, expectPaidOnce } = await setUp({ lostResponses, options })
   const declined = await pay('declined')
   expect([declined, shipped]).toMatchObject([{ status: 'rejected', rejection: { code: 'insufficient_funds' } }, []])
 
@@ -77,16 +78,13 @@ test.for([0, 1])('takes another card after a decline and %i lost responses', asy
 test.for([
   [0, 'succeeded', ['declined', 'paid']],
   [1, 'unknown', ['declined']],
-] as const)(
-  'without the two options, another card after %i lost responses is %s',
-  async ([lostResponses, status, states]) => {
-    const { pay, payments } = await setUp({ lostResponses, options: { checksKeyFirst: false, keepsRejections: false } })
-    await pay('declined')
+] as const)('as printed, another card after %i lost responses is %s', async ([lostResponses, status, states]) => {
+  const { pay, payments } = await setUp({ lostResponses })
+  await pay('declined')
 
-    expect(await pay('paid')).toMatchObject({ status })
-    expect(payments.map(({ state }) => state)).toEqual(states)
-  },
-)
+  expect(await pay('paid')).toMatchObject({ status })
+  expect(payments.map(({ state }) => state)).toEqual(states)
+})
 
 test('sends nothing for an order that is already paid', async () => {
   const { pay, payments } = await setUp()
