@@ -1,0 +1,48 @@
+/** Which statements are still sent near their deadline, at a pool that is slow to give a connection. */
+import { expect, test, vi } from 'vitest'
+import { QueryScheduler } from '../../../src/backend/postgres/query-scheduler.ts'
+import type { BatchHandler } from '../../../src/backend/postgres/query-scheduler.ts'
+import { advanceTime, settled, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+/** Each call has ten seconds. The pool gives its first connections after these delays, and later ones at once. */
+function setUp(delaysMs: number[]) {
+  async function connect() {
+    await new Promise((resolve) => setTimeout(resolve, delaysMs.shift() ?? 0))
+    return { query: vi.fn(), release() {} }
+  }
+  const scheduler = new QueryScheduler({ pool: { connect }, connections: 1, timeoutMs: 10_000 })
+  const run = vi.fn<BatchHandler<string, string>['run']>(async (_query, asks) => asks.map(({ ask }) => ask))
+  const handler = { kind: 'insert', isRead: false, marksOf: (id: string) => [id], sizeOf: () => 1, run }
+
+  return { run, insert: (id: string) => scheduler.runBatched(handler, id).catch(String) }
+}
+
+test('a batch leaves out a write that has no time left, and sends the others', async () => {
+  const { insert, run } = setUp([5000, 4900])
+  void insert('first')
+  await advanceTime(1)
+  const old = insert('old')
+  await advanceTime(3000)
+
+  await settled(insert('new'))
+
+  expect(await old).toContain('The pool gave no connection')
+  expect(run.mock.calls.flatMap(([, asks]) => asks.map(({ ask }) => ask))).toEqual(['first', 'new'])
+})
+
+test('the wait for a connection shortens the wait for a lock', async () => {
+  const { insert, run } = setUp([9500])
+
+  await settled(insert('late'))
+
+  expect(run).toHaveBeenCalledExactlyOnceWith(expect.anything(), expect.anything(), 250)
+})
+
+test('a call that runs out of time behind a lock names the lock', async () => {
+  const { insert, run } = setUp([])
+  run.mockRejectedValue({ code: '55P03' })
+
+  expect(await settled(insert('locked'))).toContain('Another transaction locked the entry')
+})
