@@ -158,9 +158,9 @@ export const RETRY_OBSTACLE_MESSAGES: Readonly<Record<RetryObstacle | 'not-rejec
     "only your application can send it, because it was canceled, its body was pruned, or it is a checkout's try, an order, a refund or an SDK request",
   replaced: 'it has succeeded, has a later revision, or was dealt with in the meantime',
   'may-predate-journal':
-    'a lost journal may have billed it. Look it up at the billing API, and record evidence. After "not applied", retry it',
+    'a lost journal may have billed it. Look it up at the billing API, and record evidence. After "not applied", retry it if it is still owed',
   'may-have-worked':
-    'an attempt may have taken effect. Look it up at the billing API, and record evidence. After "not applied", retry it',
+    'an attempt may have taken effect. Look it up at the billing API, and record evidence. After "not applied", retry it if it is still owed',
   'too-late': 'the server does not accept an event this old. Bill it in another way',
   acknowledged: 'it was acknowledged, so it may be billed in another way',
   declined: 'the payment was declined',

@@ -37,13 +37,13 @@ export function explainAttempt({ bodyFault, networkCode, result, status, why }: 
   if (!status) return undefined
 
   if (result === 'refused-unproven')
-    return `The server rejected the request (${status}), but another attempt or a lost journal may have billed it. Fix the cause at the server, or look the write up and call recordEvidence.`
+    return `The server rejected the request (${status}), but another attempt or a lost journal may have billed it. Look the write up, and call recordEvidence.`
 
   switch (why) {
     case undefined:
       return undefined
     case 'unauthorized':
-      return `The server rejected credentials (${status}). Check the key and its permissions, then repeat the call.`
+      return `The server rejected credentials (${status}). Cancel the write if it is no longer owed. Otherwise check the key and its permissions, then repeat the call.`
     case 'rate-limited':
     case 'too-early':
       return `The server asked to try again later (${status}). Keep start() running, or repeat the call after retryAfterMs.`

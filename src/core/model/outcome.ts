@@ -336,7 +336,7 @@ export function readActionUrl(nextAction: JsonValue | undefined): string | undef
 
 const STATUS_MESSAGES = {
   accepted: 'was accepted but is not complete; do not start another one.',
-  deferred: 'is not done yet; start(), resume() or the next call sends it.',
+  deferred: 'is not done yet; start(), resume() or the next call sends it, unless you cancel it.',
   canceled: 'was canceled before it was sent.',
   queued: 'is queued.',
 }
@@ -363,7 +363,8 @@ function adviseOnRejection({ kind: writeKind, rejection }: Rejected): string {
     nextRevision = `${TRY_AGAIN}. In a browser or Deno, ${CONFIRM_REJECTION}`
 
   // Evidence often comes after the key window, when a call with the old event time is no longer sent.
-  if (kind === 'not-applied' && !ofOneTry) return `To resend it, call retryOperation. To change it, ${nextRevision}.`
+  if (kind === 'not-applied' && !ofOneTry)
+    return `If it is still owed, call retryOperation. To change it, ${nextRevision}.`
 
   // An API that responds to an unknown path with a JSON error looks as if it had rejected the write.
   const cause = status === 404 ? 'Check baseUrl, to which the path is appended. ' : ''
