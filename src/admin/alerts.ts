@@ -104,8 +104,19 @@ const DEFAULT_OLDER_THAN_MS = 30 * MINUTE_MS
 export const findAlerts: {
   // A method type, so that a wrapper that takes no `tenants` is still a `typeof findAlerts`.
   findAlerts(source: BillingClient | Tenants | JournalStore, options?: AlertOptions): Promise<Alert[]>
-}['findAlerts'] = async (source, options = {}) => {
-  const store = getStore(source)
+}['findAlerts'] = async (source, options = {}) => await scanAlerts(getStore(source), options)
+
+/**
+ * Like `findAlerts`, for the command line, whose advice depends on more of an entry than its alert has.
+ *
+ * @param onFound may also get an alert that ends during the scan, and is then not returned
+ * @internal
+ */
+export async function scanAlerts(
+  store: JournalStore,
+  options: AlertOptions,
+  onFound?: (alert: EntryAlert, entry: JournalEntry) => void,
+): Promise<Alert[]> {
   assertKnownOptions(options, ['endpoint', 'inbox', 'olderThanMs', 'scope'], '')
   const { endpoint, scope, inbox } = options
   // Throw for an empty or non-string filter. It would match no entry, and so wrongly report that all is well.
@@ -123,6 +134,7 @@ export const findAlerts: {
     const revisions = dependsOnRevisions(entry) ? await readRevisions(store, entry).catch(skipIfUnreadable) : []
     const problems = findProblems(entry, revisions, nowMs, olderThanMs)
     const alerts = problems.map((problem) => toEntryAlert(entry, revisions, problem, nowMs))
+    for (const alert of alerts) onFound?.(alert, entry)
     if (alerts.length > 0) found.set(id, alerts)
     else found.delete(id)
   }

@@ -111,7 +111,7 @@ export function noteSkippedGroups(skipped: readonly CountedGroup[], out: Output)
 
 export function noteWithoutCredentials(sending: SendSettings, out: Output): void {
   if (!sending.owner) {
-    out.note('No credentials were given (--header-env, --credentials-file or --config). Sending without them.')
+    out.note('No credentials were given (--config, --credentials-file or --header-env). Sending without them.')
   }
 }
 

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process'
 import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { delimiter, join } from 'node:path'
 import { Writable } from 'node:stream'
 import { createBillingClient } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
@@ -67,7 +67,8 @@ async function runInProcess(args: readonly string[], env: RunOptions['env']): Pr
   const before = process.env
   process.env = createEnvironment(env)
   try {
-    return { code: await run(['node', 'billonce', ...args]), ...written }
+    const [inPath = ''] = process.env['PATH']!.split(delimiter)
+    return { code: await run(['node', join(inPath, 'billonce'), ...args]), ...written }
   } finally {
     process.env = before
     for (const stream of streams) stream.mockRestore()
@@ -94,6 +95,17 @@ export function jsonLines(text: string): Record<string, unknown>[] {
     .split('\n')
     .filter((line) => line !== '')
     .map((line) => JSON.parse(line) as Record<string, unknown>)
+}
+
+/** The commands of the printed steps, which stand on lines of their own. */
+export function listPrintedCommands(text: string): string[] {
+  return text.match(/(?<=^ {4})\S.*/gm) ?? []
+}
+
+/** Splits a printed command as a shell would, and drops `billonce`. */
+export function toArguments(command: string): string[] {
+  const words = [...command.matchAll(/'(.*?)'|"(.*?)"|\S+/g)]
+  return words.slice(1).map(([plain, single, double]) => single ?? double ?? plain)
 }
 
 export interface Folder {

@@ -31,13 +31,13 @@ test("`show` explains an order's stored status, its live status and the next ste
   }
 
   await press('order-991', 'pm_card_chargeDeclined')
-  expect(await show('order-991')).toMatch(/no payment so far.*--ask-stripe.*payments\.cancel\(\)/)
+  expect(await show('order-991')).toMatch(/no payment so far.*payments\.cancel\(\).*--ask-stripe/)
   expect(await show('order-991', 'sk_test_1')).toContain('Stripe says now: it is not paid (generic_decline).')
   expect(await show('order-991', '')).toContain('needs STRIPE_SECRET_KEY')
   const { nextAction } = Object(await press('order-991', 'pm_card_threeDSecure2Required'))
   shop.stripe.answerCheck(nextAction.url, 'yes')
   const paid = await show('order-991', 'sk_test_1\n')
-  expect(paid).toMatch(/Stripe says now: it is paid.*onPaid has not finished/)
+  expect(paid).toMatch(/Stripe says now: it is paid.*onPaid/)
   expect(paid).not.toMatch(/secret|sk_test/)
   await shop.payments.find('order-991')
   expect(await show('order-991')).toMatch(/Stripe said: it is paid\. +Next Nothing\./)

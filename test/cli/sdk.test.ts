@@ -40,7 +40,7 @@ test('`show`, `resume` and `retry` explain that only the application sends SDK r
   }
   for (const status of [402, 429, 502]) {
     const shown = await said('show', `refund-${status}`)
-    expect(shown).toContain('Only your application sends')
+    expect(shown).toMatch(/^0: .*SDK/)
     expect(shown).not.toMatch(/A caller canceled|before it was sent|billonce (?:retry|resume)/)
   }
   expect(await said('resume')).toMatch(/^1: .*Skipped: 1 entry.*Only your application sends/)

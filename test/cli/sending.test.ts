@@ -167,7 +167,6 @@ describe('resume', () => {
     const { stdout } = await run(['resume', '--config', config, '--header-env', 'BILLING_AUTH', '--json'])
     expect([jsonLines(stdout), fakeApi.ledger.effects.length]).toMatchObject([[{ succeeded: 1, unknown: 1 }], 2])
     expect((await run(['show', 'sale:cart-1'])).stdout).toContain('apiDialect')
-    expect((await run(['alerts'])).stdout).toMatch(/your\s+database[\s\S]*billonce evidence/)
   })
 
   test('takes the URL and credentials from a config module', async () => {

@@ -88,11 +88,11 @@ export function quoteForShell(text: string, placeholder: string): string {
   return /^[\p{L}\p{N}_./:][\p{L}\p{N} _./:@=+,-]*$/u.test(text) ? `"${text}"` : placeholder
 }
 
-/** Wraps text at spaces. An indented line is a command to paste, so it stays whole, like a word that is too long. */
+/** Wraps text at spaces. A word that is too long stays whole. */
 export function wrapText(text: string, width: number): string {
   return text
     .split('\n')
-    .map((line) => (line.startsWith('  ') ? line : wrapLine(line, width)))
+    .map((line) => wrapLine(line, width))
     .join('\n')
 }
 

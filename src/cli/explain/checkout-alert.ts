@@ -1,0 +1,77 @@
+/** The advice for a checkout's payments. Only the customer can try again, so none may lead to a new charge. */
+import type { Alert, EntryAlert } from 'billonce/admin'
+import type { Advice, Choice } from './advice.ts'
+import { DO_NOT_CHARGE, DONE, NOT_APPLIED } from './write.ts'
+
+/** A checkout's handler compares the receipt's amount and currency with the order before it ships. */
+const RECORD_PAYMENT: readonly Choice[] = [
+  ['If it was paid, with the amount in minor units', 'applied-with-price'],
+  NOT_APPLIED,
+]
+const SEARCH_PAYMENTS = "Search the provider's payments for this order."
+
+/** Returns `undefined` where the usual advice holds. */
+export function adviseOnTry({ reason, detail }: EntryAlert): Advice | undefined {
+  if (reason === 'rejected' || reason === 'expired')
+    return {
+      summary: "A customer's payment has failed, and nothing was charged.",
+      warning: 'Only the customer can try again, in the checkout.',
+      checks: [
+        'For a detail such as unauthorized or not-sent, check the credentials and the URL.',
+        "For a provider's code, read its response in billonce show --body.",
+      ],
+      choices: [DONE],
+    }
+  if (reason === 'paid-twice')
+    return {
+      summary: 'The customer has paid in two payment sessions.',
+      checks: ['Keep the payment whose ID your order has stored, and refund the other unless that is done.'],
+      choices: [DONE],
+    }
+  if (reason === 'contradicted')
+    return {
+      summary: "Two results of a customer's payment contradict each other.",
+      checks: [SEARCH_PAYMENTS, 'If it was paid twice, refund one payment unless that is done.'],
+      choices: RECORD_PAYMENT,
+    }
+  if (reason === 'unknown' && detail === 'receipt-differs')
+    return {
+      summary:
+        'The provider has reported another amount or currency, a payment that was given back, or a response that was not understood.',
+      checks: [`${SEARCH_PAYMENTS} The customer cannot try again until you record the result.`],
+      choices: [
+        ['To let it count as paid, with the price in this alert', 'applied-with-price'],
+        ['If you have refunded it, or it had no effect and never will', 'not-applied'],
+      ],
+    }
+  if (reason === 'unknown')
+    return {
+      summary: 'The customer may have paid, and cannot try again until that is known.',
+      checks: [SEARCH_PAYMENTS],
+      choices: RECORD_PAYMENT,
+    }
+  if (reason === 'action-required' || reason === 'still-processing')
+    return {
+      summary: "No look-up has reported the end of a customer's payment.",
+      checks: [
+        'Check its status at the provider. A slow bank debit only needs more time.',
+        'If it is flagged or only authorized, capture or void it there before it lapses.',
+        'Check your log for warnings about statusPath, and that a process runs start() or resume().',
+      ],
+      choices: RECORD_PAYMENT,
+    }
+  if (reason === 'undelivered')
+    return {
+      summary: "A customer's payment has had no clear response.",
+      warning: DO_NOT_CHARGE,
+      checks: ['Check that a process runs start() or resume(), which resends it within its first hour.'],
+      notes: ['After that hour, the alert becomes unknown, and you can record the result.'],
+    }
+  return undefined
+}
+
+/** Whether the alert is about a try that may keep its order from being paid. An acknowledgment would only hide that. */
+export function mayLockOrder(alert: Alert): boolean {
+  const ofEndedTries = ['callback-due', 'expired', 'paid-twice', 'rejected']
+  return 'key' in alert && alert.isCheckoutTry === true && !ofEndedTries.includes(alert.reason)
+}

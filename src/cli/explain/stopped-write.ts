@@ -1,0 +1,161 @@
+/** The advice for a write that is unknown, expired or rejected, and that nothing sends by itself. */
+import { isCheckoutTry, isNeverSent } from 'billonce/admin'
+import type { RetryObstacle } from 'billonce/admin'
+import type { JournalEntry, UnknownReason } from 'billonce/extend'
+import type { Advice, Choice } from './advice.ts'
+import { describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
+import { describeUrlCheck } from './wrong-url.ts'
+
+const NOT_SENT_ELSEWHERE = 'Check that no other device or lost journal has sent the same operation ID.'
+const RAISE_TIME_LIMIT = 'If you queue charges in bulk, pass a sendBeforeMs of 23 hours; the default is one hour.'
+/** The meter is part of the operation's identity, so a call with another one does not replace this entry. */
+const OTHER_METER =
+  'Another meter makes it another operation. Then do not retry this one, and acknowledge any alert that it has.'
+
+export function adviseOnStopped(entry: JournalEntry, obstacles: readonly RetryObstacle[]): Advice {
+  const isInDoubt = obstacles.includes('may-have-worked') || obstacles.includes('may-predate-journal')
+  if (isInDoubt && entry.state === 'unknown') return adviseOnDoubt(entry.reason)
+  if (obstacles.includes('replaced') || obstacles.includes('may-have-worked'))
+    return { summary: 'Another revision has or may have taken effect, so follow its step.', warning: DO_NOT_CHARGE }
+  if (isInDoubt) return adviseOnDoubt('may-predate-journal')
+
+  const mayHaveCharged = isChargeError(entry)
+  const { checks = [], choices = [], ...rest } = chooseWayToBill(entry, obstacles)
+  return {
+    ...rest,
+    summary: summarize(entry),
+    checks: [
+      mayHaveCharged && LOOK_UP,
+      describeOwedCheck(entry),
+      obstacles.includes('may-be-sent-elsewhere') && NOT_SENT_ELSEWHERE,
+      ...checks,
+    ],
+    choices: [
+      mayHaveCharged && ['If it was charged, run this twice. The second run overrules the error', 'applied'],
+      toWriteOff(entry, 'If it is no longer owed'),
+      ...choices,
+    ],
+  }
+}
+
+/** A route's `catch` block may send an error after it has charged the card, and a retry would get a new key. */
+export function isChargeError(entry: JournalEntry): boolean {
+  if (entry.state !== 'rejected' || entry.kind !== 'charge' || isCheckoutTry(entry)) return false
+
+  const wasLookedUp = entry.evidence.some(({ found, atMs }) => found === 'not-applied' && atMs >= entry.settledAtMs)
+  return entry.rejection.kind === 'invalid' && !entry.rejection.isShopFault && !wasLookedUp
+}
+
+function adviseOnDoubt(reason: UnknownReason): Advice {
+  return {
+    summary: 'It may have taken effect.',
+    warning: DO_NOT_CHARGE,
+    checks: [`${LOOK_UP} If you have configured a look-up, billonce reconcile does that.`],
+    choices: RECORD_RESULT,
+    ...BY_DOUBT[reason],
+  }
+}
+
+/** The kinds of `unknown` in which the usual look-up is not enough. */
+const BY_DOUBT: Readonly<Partial<Record<UnknownReason, Advice>>> = {
+  'receipt-differs': {
+    summary: 'The response was not understood, reports a failure, or differs from the request.',
+    checks: ['Read the cause in billonce show.', `${LOOK_UP} Correct a wrong effect there.`],
+  },
+  'key-conflict': {
+    summary: 'The server has seen this key with other parameters.',
+    checks: ['Look up what the billing API has billed under this key.'],
+    choices: [
+      ['If that is this same purchase, as from another device', 'applied'],
+      ['If this one had no effect and never will', 'not-applied'],
+    ],
+  },
+  'may-predate-journal': {
+    summary: 'It is older than the journal, so a lost journal may have billed it.',
+    checks: ['Search the billing API for the order or job.'],
+  },
+  superseded: {
+    summary: 'Another revision or a cancel request has stopped it, but it may have taken effect first.',
+    checks: ['Look it up at the billing API by its key. Its operation ID also finds the other revisions.'],
+  },
+}
+
+function summarize(entry: JournalEntry): string {
+  if (isChargeError(entry)) return 'The server responded with an error, but may have charged the card first.'
+  if (entry.state === 'canceled') return 'It was not sent in time, so this journal has not billed it.'
+  if (isNeverSent(entry)) return 'This journal never sent it.'
+  if (entry.state !== 'rejected') return 'The server accepted no attempt of this journal.'
+
+  return {
+    declined: 'It was declined, and is not billed.',
+    invalid: 'The server rejected it, and it is not billed.',
+    'not-applied': 'Evidence showed that it had no effect, so it is not billed.',
+  }[entry.rejection.kind]
+}
+
+/** An acknowledgment stops no call: a repeat still sends an expired write, and `tryAgain` a rejected one. */
+function toWriteOff(entry: JournalEntry, condition: string): Choice {
+  if (entry.state === 'canceled') return [condition, 'cancel']
+  if (entry.state !== 'rejected') return [condition, 'acknowledge']
+
+  const sender = isSdkWrite(entry) ? 'a repeated call' : 'tryAgain'
+  const close = `${condition}, close the order or job in your own data, or ${sender} sends it`
+  return entry.notes?.unseen ? [`${close}. Then`, 'acknowledge'] : [close]
+}
+
+function chooseWayToBill(entry: JournalEntry, obstacles: readonly RetryObstacle[]): Partial<Advice> {
+  const billElsewhere = (why: string, how: string): Partial<Advice> => ({
+    choices: [toWriteOff(entry, `If it is owed, ${how}, because ${why}. When that is done`)],
+  })
+
+  if (isSdkWrite(entry)) {
+    const isKeySpent =
+      obstacles.includes('declined') ||
+      entry.attempts.some(({ result }) => result === 'recorded-failure' || result === 'conflict')
+    if (isKeySpent) return billElsewhere('this one gets the same failure', 'make the SDK call with a new key')
+    return { choices: [['If it is owed, fix the cause, and repeat the SDK call with the same idempotency key']] }
+  }
+  if (obstacles.includes('too-late'))
+    return billElsewhere('the server does not accept an event this old', 'bill it in another way')
+  if (obstacles.includes('key-conflict'))
+    return billElsewhere('another operation has this one', 'bill it under a new operationId')
+
+  return adviseRetry(entry, obstacles)
+}
+
+function adviseRetry(entry: JournalEntry, obstacles: readonly RetryObstacle[]): Partial<Advice> {
+  const { kind, state } = entry
+  const isShared = obstacles.includes('may-be-sent-elsewhere')
+  const mayHaveCharged = isChargeError(entry)
+
+  // After anything but a decline, the client may refuse the next revision without that evidence.
+  const isDecline = state === 'rejected' && entry.rejection.kind === 'declined'
+  const needsEvidence = mayHaveCharged || (isShared && !isDecline)
+  const toNewCall = (condition: string, params: string): Choice => {
+    const call = `repeat the call with ${params}, the same operationId, and tryAgain: true`
+    return needsEvidence ? [`${condition}, run this, then ${call}`, 'not-applied'] : [`${condition}, ${call}`]
+  }
+  // Its body was pruned.
+  if (obstacles.includes('not-retryable')) return { choices: [toNewCall('If it is unpaid and owed', 'your own data')] }
+
+  // No server has objected to a write that was never sent. If it is older than the journal, a new call would stop again.
+  const wasRejected = state === 'rejected' && !isNeverSent(entry)
+  const isInvalid = wasRejected && entry.rejection.kind === 'invalid'
+  const mayNeedOtherCard = wasRejected && !isInvalid && kind === 'charge'
+  const isSkippedInBulk = obstacles.includes('declined') || obstacles.includes('acknowledged')
+
+  return {
+    checks: [describeUrlCheck(entry)],
+    choices: [
+      mayNeedOtherCard &&
+        toNewCall('If the card has failed, ask the customer for another card. Once you have it', 'that card'),
+      isInvalid && toNewCall('If it is unpaid and its stored body or path is wrong', 'your correction'),
+      ['If it is unpaid and owed, fix any cause, and resend the stored request', isShared ? 'retry-unshared' : 'retry'],
+    ],
+    notes: [
+      isInvalid && kind === 'usage' && OTHER_METER,
+      state === 'canceled' && kind === 'charge' && RAISE_TIME_LIMIT,
+    ],
+    ...(!isSkippedInBulk && { bulkRetry: mayHaveCharged ? 'unsafe' : 'safe' }),
+  }
+}

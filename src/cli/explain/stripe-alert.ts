@@ -1,0 +1,127 @@
+/** The advice for the orders, refunds and renewals of `stripePayments`, which only the backend sends. */
+import type { EntryAlert } from 'billonce/admin'
+import { isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
+import { formatIsoTime } from '../output/format.ts'
+import type { Advice } from './advice.ts'
+import { DO_NOT_CHARGE, DONE } from './write.ts'
+
+type AdviceByReason = Readonly<Partial<Record<EntryAlert['reason'], Advice>>>
+
+export const DO_NOT_REFUND = 'Do not refund in another way.'
+const RESUME = 'run payments.start() or payments.resume() in your backend'
+const FIX_AND_RESUME = `fix any error that onError reports, and ${RESUME}`
+const CLOSE = 'close the order, which needs STRIPE_SECRET_KEY'
+
+const FOR_ORDERS: AdviceByReason = {
+  contradicted: {
+    summary: 'Stripe has a payment that did not pay this order.',
+    checks: ['If it is not owed, refund it unless that is done.'],
+    choices: [DONE],
+  },
+  unknown: {
+    summary: 'The order may be paid.',
+    warning: DO_NOT_CHARGE,
+    checks: ['Call payments.find() in your backend, which asks Stripe.'],
+    choices: [['If the alert stays', 'acknowledge']],
+  },
+  undelivered: {
+    summary: 'A payment has no result yet, and may still pay the order.',
+    warning: 'Do not charge in another way until the order is closed.',
+    checks: ['Check that it is still owed before you fix the cause, because your backend then finishes the payment.'],
+    choices: [[`If it is no longer owed or can never end, ${CLOSE}`, 'close-order'], [`Otherwise, ${FIX_AND_RESUME}`]],
+  },
+  'still-processing': {
+    summary: 'Stripe accepted the payment three weeks ago.',
+    warning: DO_NOT_CHARGE,
+    checks: ['Check its status in the Stripe Dashboard, and your webhooks.'],
+    choices: [[`If it has ended, ${RESUME}`], [`If it can never end, ${CLOSE}`, 'close-order']],
+  },
+}
+
+const FOR_REFUNDS: AdviceByReason = {
+  unknown: {
+    summary: 'Stripe may still make this refund, even if its Dashboard does not list it.',
+    warning: DO_NOT_REFUND,
+    checks: ["Ask Stripe's support about the request with this idempotency key."],
+    choices: [[`If Stripe has made it, ${RESUME}`], ['If support confirms that it will never be made', 'not-applied']],
+  },
+  undelivered: {
+    summary: 'The refund or dispute has no result yet.',
+    warning: DO_NOT_REFUND,
+    choices: [[`To finish it, ${FIX_AND_RESUME}`]],
+  },
+  'still-processing': {
+    summary: 'Stripe accepted the refund three weeks ago, and may still pay it out.',
+    warning: DO_NOT_REFUND,
+    checks: ['Check its status in the Stripe Dashboard, and your webhooks.'],
+    choices: [[`If it has ended, ${RESUME}`], ["If Stripe's support says that it only needs more time", 'acknowledge']],
+  },
+}
+
+export function adviseOnOrder({ reason }: EntryAlert): Advice | undefined {
+  return FOR_ORDERS[reason]
+}
+
+export function adviseOnRefund({ reason }: EntryAlert): Advice | undefined {
+  return FOR_REFUNDS[reason]
+}
+
+export function adviseOnRenewal(alert: EntryAlert): Advice | undefined {
+  if (isWaitingGrantEntry(alert))
+    return {
+      summary: 'A customer has paid for a price that grants.prices lacks.',
+      warning: 'Do not grant the credits yourself, because listing the price grants them too.',
+      choices: [
+        ['If the price was given as price_data, and no credits are owed', 'acknowledge'],
+        [`Otherwise, list it, with 0 if it buys no credits. Then ${FIX_AND_RESUME}`],
+      ],
+    }
+  if (alert.reason !== 'undelivered') return undefined
+
+  if (alert.detail === 'lost-events') {
+    const since = `new Date('${formatIsoTime(alert.sinceMs)}')`
+    return {
+      summary: 'Stripe has dropped events before they were read.',
+      choices: [[`To catch up, have your backend call\npayments.restore({ since: ${since} })\nwith its callbacks`]],
+    }
+  }
+  return {
+    summary: 'Renewals or refunds could not be read from Stripe.',
+    choices: [['If you no longer need them', 'acknowledge'], [`Otherwise, ${FIX_AND_RESUME}`]],
+  }
+}
+
+export function adviseOnFailedPayment({ detail }: EntryAlert): Advice {
+  if (detail.startsWith('sub_'))
+    return {
+      summary: 'The first payment failed, but the subscription is still active.',
+      choices: [
+        ['To let the customer sign up again, cancel it in the Stripe Dashboard'],
+        [`To keep it, ${CLOSE}`, 'close-order'],
+      ],
+    }
+
+  // After an acknowledgment, a job or the customer could still pay the order.
+  return {
+    summary: 'No caller saw the payment fail, and no process has onFailed.',
+    choices: [
+      [`If it is no longer owed, or you will bill it in another way, ${CLOSE}`, 'close-order'],
+      ['Otherwise, ask the customer to pay the same order again'],
+    ],
+  }
+}
+
+export const FAILED_REFUND: Advice = {
+  summary: 'The customer did not get this refund.',
+  checks: [
+    'Check in the Stripe Dashboard whether a later refund has replaced it.',
+    'If not, call payments.refund() with a new id, or return the money in another way.',
+  ],
+  choices: [DONE],
+}
+
+export const DUE_CALLBACK: Advice = {
+  summary: 'A callback, such as onPaid, has not succeeded yet.',
+  warning: 'Do not do its work yourself, because it runs again.',
+  choices: [[`If it stays due, ${FIX_AND_RESUME}`]],
+}

@@ -1,0 +1,68 @@
+/**
+ * Follows each alert's step word for word, and counts the money. The rows are in the files beside this one, each below
+ * the application that it runs in.
+ */
+import { setLogger } from 'billonce'
+import { beforeEach, expect, test, vi } from 'vitest'
+import { ALERT_NAMES } from '../../../src/cli/explain/alert.ts'
+import { inlineSqliteThread } from '../../support/inline-thread.ts'
+import { lacksPostgres } from '../../support/postgres.ts'
+import { CHECKOUT_ROWS } from './checkout.ts'
+import { OnCall } from './on-call.ts'
+import { OWN_API_ROWS } from './own-api.ts'
+import { GRANT_ROWS, INBOX_ROWS } from './postgres.ts'
+import { SDK_ROWS } from './sdk.ts'
+import { REFUND_ROWS, STRIPE_ROWS } from './stripe.ts'
+
+inlineSqliteThread()
+
+beforeEach(() => {
+  // The clock has to run by itself, because the commands wait for files and databases.
+  const toFake = ['setTimeout', 'clearTimeout', 'Date', 'performance'] as const
+  vi.useFakeTimers({ toFake: [...toFake], shouldAdvanceTime: true, advanceTimeDelta: 5 })
+  setLogger({ warn() {}, error() {} })
+  return () => {
+    vi.useRealTimers()
+    setLogger(undefined)
+  }
+})
+
+const POSTGRES_ROWS = [...GRANT_ROWS, ...INBOX_ROWS]
+const ROWS = [OWN_API_ROWS, CHECKOUT_ROWS, SDK_ROWS, STRIPE_ROWS, REFUND_ROWS, POSTGRES_ROWS].flat()
+
+test('every alert has a row', () => {
+  const followed = ROWS.flatMap(({ steps }) => steps.map(({ alert }) => alert))
+
+  expect(new Set(followed)).toEqual(new Set(ALERT_NAMES))
+})
+
+test.for(ROWS.map((row) => [row.steps[0]?.alert, row.name, row] as const))('%s: %s', async ([, , row], { skip }) => {
+  skip(POSTGRES_ROWS.includes(row) && lacksPostgres(`${import.meta.dirname}/postgres.ts`))
+  const app = await row.open()
+  const person = new OnCall(app)
+  await row.cause(app)
+
+  for (const { alert, heed = /./, choose, before, exitCodes = [0], after } of row.steps) {
+    const step = await person.readStep(alert)
+    const choice = step.findChoice(choose)
+    expect(step.text).toMatch(heed)
+    expect(step.commands.slice(0, -1).join(), 'only the last choice sends').not.toMatch(/ (?:retry|resume|rerun) /)
+
+    const undecided = await person.listDecisions()
+    for (const command of step.commands) await person.paste(command)
+    expect(await person.listDecisions(), 'after pasting the whole step unfilled').toEqual(undecided)
+
+    await before?.(app, choice.text)
+    if (choice.command) for (const code of exitCodes) await person.fillInAndRun(choice, code)
+    await after?.(app, choice.text)
+    await app.work()
+  }
+
+  const expected = { billed: row.billed, shipped: row.billed }
+  expect(await app.count()).toEqual(expected)
+  expect(await person.listAlerts()).toEqual([])
+
+  await app.rerunJob()
+  await app.work()
+  expect(await app.count(), 'after the rerun').toEqual(expected)
+})
