@@ -61,7 +61,7 @@ function buildStep(name: string, group: Alert[], advice: Advice, others: readonl
       !offersAll &&
       'Once you have resolved the charges that may have been made, this step sends all at once.',
     // The table does not show which of several steps belongs to an entry.
-    others.length > 0 && group.length > 1 && describeKeys(group),
+    others.length > 0 && describeKeys(group),
     hasManyResults && 'To record many results with one command, see billonce help evidence.',
   ]
 
@@ -75,5 +75,5 @@ function buildStep(name: string, group: Alert[], advice: Advice, others: readonl
 function describeKeys(alerts: readonly Alert[]): string {
   const keys = alerts.slice(0, MAX_LISTED_KEYS).flatMap((alert) => ('key' in alert ? shortenKey(alert.key) : []))
   const rest = alerts.length > keys.length ? ' and more. For any entry, billonce show prints its step.' : ''
-  return `This is for the keys ${keys.join(', ')}${rest}`
+  return `This is for the ${keys.length === 1 ? 'key' : 'keys'} ${keys.join(', ')}${rest}`
 }

@@ -3,7 +3,7 @@ import { isCheckoutTry, isNeverSent } from 'billonce/admin'
 import type { RetryObstacle } from 'billonce/admin'
 import type { JournalEntry, UnknownReason } from 'billonce/extend'
 import type { Advice, Choice } from './advice.ts'
-import { describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
+import { CHECK_QUEUE, describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
 import { describeUrlCheck } from './wrong-url.ts'
 
 const NOT_SENT_ELSEWHERE = 'Check that no other device or lost journal has sent the same operation ID.'
@@ -19,28 +19,31 @@ export function adviseOnStopped(entry: JournalEntry, obstacles: readonly RetryOb
     return { summary: 'Another revision has or may have taken effect, so follow its step.', warning: DO_NOT_CHARGE }
   if (isInDoubt) return adviseOnDoubt('may-predate-journal')
 
-  const mayHaveCharged = isChargeError(entry)
+  const needsLookUp = mayHideEffect(entry)
   const { checks = [], choices = [], ...rest } = chooseWayToBill(entry, obstacles)
   return {
     ...rest,
-    summary: summarize(entry),
+    summary: needsLookUp ? 'The server responded with an error, but may have billed it first.' : summarize(entry),
     checks: [
-      mayHaveCharged && LOOK_UP,
+      needsLookUp && LOOK_UP,
       describeOwedCheck(entry),
       obstacles.includes('may-be-sent-elsewhere') && NOT_SENT_ELSEWHERE,
       ...checks,
     ],
     choices: [
-      mayHaveCharged && ['If it was charged, run this twice. The second run overrules the error', 'applied'],
+      needsLookUp && ['If it took effect, run this twice. The second run overrules the error', 'applied'],
       toWriteOff(entry, 'If it is no longer owed'),
       ...choices,
     ],
   }
 }
 
-/** A route's `catch` block may send an error after it has charged the card, and a retry would get a new key. */
-export function isChargeError(entry: JournalEntry): boolean {
-  if (entry.state !== 'rejected' || entry.kind !== 'charge' || isCheckoutTry(entry)) return false
+/**
+ * A route's `catch` block may send an error after the write has taken effect, and a retry would get a new key. Usage is
+ * left out, because a bad deploy rejects more events than a person can look up.
+ */
+export function mayHideEffect(entry: JournalEntry): boolean {
+  if (entry.state !== 'rejected' || entry.kind === 'usage' || isSdkWrite(entry) || isCheckoutTry(entry)) return false
 
   const wasLookedUp = entry.evidence.some(({ found, atMs }) => found === 'not-applied' && atMs >= entry.settledAtMs)
   return entry.rejection.kind === 'invalid' && !entry.rejection.isShopFault && !wasLookedUp
@@ -81,7 +84,6 @@ const BY_DOUBT: Readonly<Partial<Record<UnknownReason, Advice>>> = {
 }
 
 function summarize(entry: JournalEntry): string {
-  if (isChargeError(entry)) return 'The server responded with an error, but may have charged the card first.'
   if (entry.state === 'canceled') return 'It was not sent in time, so this journal has not billed it.'
   if (isNeverSent(entry)) return 'This journal never sent it.'
   if (entry.state !== 'rejected') return 'The server accepted no attempt of this journal.'
@@ -126,7 +128,7 @@ function chooseWayToBill(entry: JournalEntry, obstacles: readonly RetryObstacle[
 function adviseRetry(entry: JournalEntry, obstacles: readonly RetryObstacle[]): Partial<Advice> {
   const { kind, state } = entry
   const isShared = obstacles.includes('may-be-sent-elsewhere')
-  const mayHaveCharged = isChargeError(entry)
+  const mayHaveCharged = kind === 'charge' && mayHideEffect(entry)
 
   // After anything but a decline, the client may refuse the next revision without that evidence.
   const isDecline = state === 'rejected' && entry.rejection.kind === 'declined'
@@ -145,7 +147,7 @@ function adviseRetry(entry: JournalEntry, obstacles: readonly RetryObstacle[]): 
   const isSkippedInBulk = obstacles.includes('declined') || obstacles.includes('acknowledged')
 
   return {
-    checks: [describeUrlCheck(entry)],
+    checks: [state !== 'rejected' && CHECK_QUEUE, describeUrlCheck(entry)],
     choices: [
       mayNeedOtherCard &&
         toNewCall('If the card has failed, ask the customer for another card. Once you have it', 'that card'),

@@ -1,7 +1,7 @@
 /** The advice for a write that `start()` or `resume()` will send. */
 import type { JournalEntry } from 'billonce/extend'
 import type { Advice, Choice } from './advice.ts'
-import { describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
+import { CHECK_QUEUE, describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
 import { describeUrlCheck } from './wrong-url.ts'
 
 /** What to do before the write is sent again, by the reason for which it waits. */
@@ -26,14 +26,17 @@ const UNPROVEN_REJECTION: Advice = {
 export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
   if (reason === 'refused-unproven') return UNPROVEN_REJECTION
 
+  const owedCheck = describeOwedCheck(entry)
+  const otherwise = entry.state === 'pending' || owedCheck ? 'Otherwise,' : 'Then'
   const fix = FIXES[reason] ?? 'check that a process runs start() or resume()'
   const send: Choice = isSdkWrite(entry)
-    ? [`Otherwise, ${fix}. Only your application sends SDK requests, so repeat the call with the same idempotency key`]
-    : [`Otherwise, ${fix}. To send this and all other queued writes now`, 'resume']
+    ? [
+        `${otherwise} ${fix}. Only your application sends SDK requests, so repeat the call with the same idempotency key`,
+      ]
+    : [`${otherwise} ${fix}. To send the queue now`, 'resume']
 
   // Unlike the three calls, a repeated SDK call sends a write that was stopped.
   const ifNotOwed = `If it is no longer owed${isSdkWrite(entry) ? ', and no job will repeat its call' : ''}`
-  const owedCheck = describeOwedCheck(entry)
 
   if (entry.state === 'pending') {
     const wrongPath =
@@ -41,7 +44,7 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
     return {
       summary: 'It is still queued, and has had no effect.',
       warning: 'Cancel what is no longer owed before you fix the cause, because start() then sends it.',
-      checks: [owedCheck, describeUrlCheck(entry)],
+      checks: [owedCheck, CHECK_QUEUE, describeUrlCheck(entry)],
       choices: [[ifNotOwed, 'cancel'], reason === 'misrouted' && !isSdkWrite(entry) && [wrongPath, 'cancel'], send],
     }
   }
@@ -52,7 +55,7 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
   return {
     summary: 'It may have taken effect, and is retried with the same key until its key window ends.',
     warning: DO_NOT_CHARGE,
-    checks: [owedCheck, owedCheck !== false && stop, describeUrlCheck(entry)],
+    checks: [owedCheck, owedCheck !== false && stop, CHECK_QUEUE, describeUrlCheck(entry)],
     choices: [
       owedCheck !== false && [
         `${ifNotOwed}, and you have undone it, or it had no effect and never will`,

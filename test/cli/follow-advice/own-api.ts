@@ -27,7 +27,7 @@ const pending = respond(200, { status: 'processing', id: 'pay_1' })
 
 const read: ApiWrite['read'] = ({ json }) => (json.status === 'declined' ? { status: 'rejected' } : json)
 function describeApi({ path = '/bill', keyRetentionMs = DAY_MS } = {}) {
-  const writes = { charge: { path, read }, usage: { path, read } }
+  const writes = { charge: { path, read }, usage: { path, read }, credits: { path, read } }
   return apiDialect({ name: 'shop', key: { header: 'Idempotency-Key' }, keyRetentionMs, writes })
 }
 
@@ -63,7 +63,7 @@ class Worker implements App {
       dialect: describeApi(),
       fetch: this.#fetch,
       retry: { maxAttempts: 1 },
-      onSettled: { charge: ship, usage: ship },
+      onSettled: { charge: ship, usage: ship, credits: ship },
       ...changes,
     }
     vi.stubGlobal('clientOptions', options)
@@ -93,6 +93,7 @@ class Worker implements App {
   call(more: Partial<WriteOptions<never>> = {}) {
     const { kind, customer, card } = this.order
     const options = { operationId: ORDER, ...more }
+    if (kind === 'credits') return this.billing.consumeCredits({ amount: 5 }, options)
     return kind === 'usage'
       ? this.billing.recordUsage({ meter: 'pages', quantity: 9, customer }, options)
       : this.billing.charge({ amount: 5000, currency: 'usd', customer, paymentMethod: card }, options)
@@ -146,6 +147,9 @@ const ofUsage =
 const withOptions =
   (options: Partial<BillingClientOptions>, cause: Cause): Cause =>
   (app) => (app.deploy(options), cause(app))
+const withConfig =
+  (cause: Cause): Cause =>
+  (app) => (app.flags.push('--config', app.values().module), cause(app))
 const thenStarted =
   (cause: Cause): Cause =>
   (app) =>
@@ -227,7 +231,7 @@ const WRITE_OFF: Step<Worker> = {
 const OVERRULE: Step<Worker> = {
   alert: 'rejected',
   heed: /Look it up/,
-  choose: /^If it was charged, run this twice/,
+  choose: /^If it took effect, run this twice/,
   exitCodes: [1, 0],
 }
 const CORRECT: Step<Worker> = {
@@ -285,6 +289,13 @@ export const OWN_API_ROWS = defineRows(
       steps: [{ ...notOwed('undelivered'), heed: /before you fix the cause/ }],
       billed: 0,
     },
+    { name: 'a wrong API key, with --config', cause: withConfig(queued(respond(401))), steps: [RESUME], billed: 1 },
+    {
+      name: 'usage after a 502',
+      cause: ofUsage(queued(chargedThen502)),
+      steps: [{ ...RESUME, heed: /first stop any charge/, choose: /^Then fix/ }],
+      billed: 1,
+    },
     { name: 'a 502 before the charge', cause: queued(respond(502)), steps: [RESUME], billed: 1 },
     { name: 'a 502 after the charge', cause: queued(chargedThen502), steps: [RESUME], billed: 1 },
     {
@@ -319,8 +330,18 @@ export const OWN_API_ROWS = defineRows(
       billed: 1,
     },
 
-    { name: 'an outage', cause: queued(respond(401), 2 * HOUR_MS), steps: [retry('expired')], billed: 1 },
-    { name: 'an outage of days', cause: queued(respond(401), 3 * DAY_MS), steps: [retry('expired')], billed: 1 },
+    {
+      name: 'an outage',
+      cause: queued(respond(401), 2 * HOUR_MS),
+      steps: [{ ...retry('expired'), heed: /first stop any charge/ }],
+      billed: 1,
+    },
+    {
+      name: 'an outage of days',
+      cause: queued(respond(401), 3 * DAY_MS),
+      steps: [{ ...retry('expired'), heed: /no other device/ }],
+      billed: 1,
+    },
     {
       name: 'the customer has ordered again',
       cause: queued(respond(401), 2 * HOUR_MS),
@@ -341,6 +362,12 @@ export const OWN_API_ROWS = defineRows(
       steps: [OVERRULE],
       billed: 1,
     },
+    {
+      name: 'a 400 after credits were spent',
+      cause: (app) => ((app.order.kind = 'credits'), app.queue(chargedThen400)),
+      steps: [OVERRULE],
+      billed: 1,
+    },
     { name: 'a wrong customer', cause: queued(respond(400)), steps: [CORRECT], billed: 1 },
     {
       name: 'a wrong customer, with local IDs',
@@ -354,7 +381,12 @@ export const OWN_API_ROWS = defineRows(
     { name: 'usage after a bad deploy', cause: ofUsage(queued(respond(400))), steps: [retry('rejected')], billed: 1 },
     { name: 'usage with a wrong body', cause: ofUsage(queued(respond(400))), steps: [CORRECT], billed: 1 },
 
-    { name: 'window-over, charged', cause: queued(chargedThen502, DAY_MS), steps: [applied('unknown')], billed: 1 },
+    {
+      name: 'window-over, charged, with --config',
+      cause: withConfig(queued(chargedThen502, DAY_MS)),
+      steps: [applied('unknown')],
+      billed: 1,
+    },
     {
       name: 'window-over, not charged',
       cause: queued(respond(502), DAY_MS),
