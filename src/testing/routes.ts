@@ -36,7 +36,7 @@ export interface Route {
   readonly idPrefix: string
   /** @default `POST` */
   readonly method?: string
-  /** Path for batches of this write, without a leading slash. The format is that of `standardBatches`. @default none */
+  /** Path for batches of this write. The format is that of `standardBatches`. @default none */
   readonly batchPath?: string
   /**
    * Validates the parameters before the key lookup, and returns an error message if they are invalid. The response is

@@ -65,7 +65,7 @@ test('lists applied writes and keys in a failure message, but no secrets', async
 })
 
 test('suggests a likely cause if no request arrived', () => {
-  expect(() => expect(createFakeApi()).toHaveOneEffect()).toThrow('billonce/testing/setup')
+  expect(() => expect(createFakeApi()).toHaveOneEffect()).toThrow(/billonce\/testing\/setup.*occurredAt/)
 })
 
 test('throws for a value that is not a fake server', () => {

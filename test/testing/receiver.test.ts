@@ -496,3 +496,18 @@ describe('the clock', () => {
     expect(() => clock.advance(-1)).toThrow(RangeError)
   })
 })
+
+test("a route's path and batchPath may begin with a slash, also after reset()", async () => {
+  const { ask, fakeApi, ledger } = setUp({
+    routes: { '/events': { kind: 'usage', idPrefix: 'ev_', batchPath: '/bulk' } },
+  })
+  expect(fakeApi.paths).toEqual(expect.arrayContaining(['events', 'bulk']))
+
+  for (const _ of ['at first', 'after reset()']) {
+    await ask({ path: 'api/events' })
+    await ask({ path: 'api/bulk', body: { items: [{ key: 'k2', body: { quantity: 1 } }] } })
+
+    expect(ledger.effects).toMatchObject([{ key: 'k1' }, { key: 'k2' }])
+    fakeApi.reset()
+  }
+})
