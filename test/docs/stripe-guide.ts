@@ -124,8 +124,8 @@ export class Guide<Exports = object> {
       }
     }
     class Pool extends pg.Pool {
-      constructor() {
-        super({ ...connection, Client })
+      constructor({ max }: pg.PoolConfig = {}) {
+        super({ ...connection, max, Client })
         this.on('error', () => {})
         signal.addEventListener('abort', () => {
           this.connect = hang
@@ -206,18 +206,19 @@ export class Guide<Exports = object> {
   }
 
   /** Lets time pass until the promise has settled, and the work that it started has ended. */
-  async run<T>(promise: Promise<T>): Promise<T> {
+  async run<T>(promise: Promise<T>, stepMs?: number): Promise<T> {
     let isSettled = false
     promise.finally(() => (isSettled = true)).catch(() => {})
-    await this.runUntil(() => isSettled)
+    await this.runUntil(() => isSettled, stepMs)
     return await promise
   }
 
-  async runUntil(isDone: () => boolean): Promise<void> {
+  /** @param stepMs how far the clock moves at a time, and so the least time that a request with latency takes */
+  async runUntil(isDone: () => boolean, stepMs = 4000): Promise<void> {
     await this.#waitUntilIdle()
-    for (let seconds = 0; !isDone(); seconds += 4) {
-      if (seconds > 600) expect.fail('It did not happen in ten minutes.')
-      await this.#advance(4000)
+    for (let passedMs = 0; !isDone(); passedMs += stepMs) {
+      if (passedMs > 10 * MINUTE_MS) expect.fail('It did not happen in ten minutes.')
+      await this.#advance(stepMs)
     }
   }
 
