@@ -15,6 +15,7 @@ import type { Shop } from './shop.ts'
 
 virtualTime()
 
+const HOUR_MS = 3_600_000
 const DAY_MS = 86_400_000
 
 /** Clicks "pay" in a page, with a new card token (as Stripe.js creates one) or with a saved card. */
@@ -529,6 +530,21 @@ test('does not send a week-old payment attempt on the next visit', async () => {
   await page.close()
 })
 
+test('a click pays although the same charge has expired in a closed tab', async () => {
+  const shop = openShop()
+  const journal = memoryJournal()
+  const params = { ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }
+  const tab = shop.newPage({ journal, fetch: async () => Response.json({}, { status: 429 }) })
+  await settled(tab.charge(params, order))
+  await tab.close()
+  await advanceTime(2 * HOUR_MS)
+
+  const outcome = await settled(shop.newPage({ journal }).charge(params, order))
+
+  expect(outcome).toMatchObject({ status: 'succeeded' })
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
 test('pays an invoice that is five days old', async () => {
   const shop = openShop()
   const paymentMethod = shop.stripe.token('pm_card_visa')
@@ -674,6 +690,15 @@ describe('the price', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(0)
   })
 
+  test('charges nothing if the page has shown the same amount in another currency', async () => {
+    const shop = openShop()
+
+    const outcome = await press(shop, shop.newPage(), 'pm_card_visa', { currency: 'usd' })
+
+    expect(outcome).toMatchObject({ status: 'rejected', rejection: { code: 'price-changed' } })
+    expect(shop.stripe.ledger.charges).toEqual([])
+  })
+
   test('charges the new price once if the price changes between attempts', async () => {
     const shop = openShop()
     const page = shop.newPage()
@@ -690,6 +715,17 @@ describe('the price', () => {
     expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 6000 })).toMatchObject(paid)
     expect(await press(shop, shop.newPage(), 'pm_card_visa', { amount: 5000 })).toMatchObject(paid)
     expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 5000 }])
+  })
+
+  test('a paid order stays paid when its price is shown in another currency', async () => {
+    const shop = openShop()
+    await press(shop, shop.newPage())
+    const inPesos = { amount: 100_000, currency: 'mxn' }
+
+    shop.orders.set('order-991', inPesos)
+
+    expect(await press(shop, shop.newPage(), 'pm_card_visa', inPesos)).toMatchObject(paid)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 })
 

@@ -76,6 +76,19 @@ describe('idempotency key expiry', () => {
     expect(fakeApi.ledger.effects).toHaveLength(0)
   })
 
+  test('a repeated call with an earlier event time moves the key window back', async () => {
+    const { billing, anotherClient, fakeApi } = setUp()
+    const loggedOut = anotherClient({ credentials: () => Promise.reject(new Error('Logged out.')) })
+    const orderedAtMs = Date.now()
+    await advanceTime(72 * HOUR_MS)
+    await settled(loggedOut.charge(coffee, { ...order, eventAtMs: Date.now() }))
+
+    const outcome = await settled(billing.charge(coffee, { ...order, eventAtMs: orderedAtMs }))
+
+    expect(outcome).toMatchObject({ status: 'unknown', reason: 'window-over' })
+    expect(fakeApi.ledger.requests).toEqual([])
+  })
+
   test('does not send if the key expires while credentials are loading', async () => {
     const world = setUp()
 
