@@ -36,7 +36,7 @@ test('`show`, `resume` and `retry` explain that only the application sends SDK r
   await journal.close()
   const said = async (...args: string[]): Promise<string> => {
     const { code, stdout, stderr } = await billonce([...args, '--journal', path])
-    return `${code}: ${stdout}${stderr}`.replaceAll('\n', ' ')
+    return `${code}: ${stdout}${stderr}`.replaceAll(/\s+/g, ' ')
   }
   for (const status of [402, 429, 502]) {
     const shown = await said('show', `refund-${status}`)

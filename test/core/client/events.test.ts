@@ -207,7 +207,7 @@ test('errors and outcomes contain no credentials, and errors no body', async () 
   for (const error of errors) {
     const text = `${String(error)} ${JSON.stringify(error)} ${(error as Error).stack}`
     expect(text).not.toMatch(/secret-token|description-secret|4711|cus_1/)
-    expect(text).not.toMatch(/not charged/i)
+    expect(text).not.toMatch(/(?:not|nothing was) charged/i)
     expect(error).toMatchObject({ code: expect.stringMatching(/^ERR_/), sentByThisCall: false })
   }
 })

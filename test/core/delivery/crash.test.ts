@@ -390,7 +390,7 @@ describe.each(scenarios)('a journal that fails once during %s', (_what, call, fa
         if (hasSentRequest && faults.length === 0) expect(result).toMatchObject({ sentByThisCall: true })
         if (!(result as JournalUnavailableError).sentByThisCall)
           expect(String(result)).toMatch(/This call sent nothing/)
-        expect(String(result)).not.toMatch(/not charged/i)
+        expect(String(result)).not.toMatch(/(?:not|nothing was) charged/i)
       } else {
         expect(['succeeded', 'queued', 'deferred', 'unknown']).toContain((result as Outcome).status)
         if ((result as Outcome).status === 'deferred') expect(world.fakeApi.ledger.effects).toHaveLength(0)

@@ -204,21 +204,23 @@ describe('unwrap', () => {
     ['queued', toQueuedOutcome(named(), context) as never],
   ]
 
+  const meanings: Record<string, string> = {
+    deferred: 'is not done yet',
+    unknown: 'may have taken effect',
+    accepted: 'is not complete',
+    rejected: 'was rejected',
+    canceled: 'was canceled before it was sent',
+    queued: 'is queued',
+  }
+
   test.each(others)('throws for %s, with the outcome and key but no body data (%#)', (status, of) => {
     expect(of.status).toBe(status)
     const error = thrownBy(() => unwrap(of)) as Error & { outcome: unknown }
     expect(error).toMatchObject({ name: 'NotSucceededError', code: 'ERR_NOT_SUCCEEDED', outcome: of })
     expect(error.message).toContain(draft().key)
     expect(error.message).not.toContain(SECRET)
-    expect(error.message).not.toMatch(/not charged|was not made|no charge|failed/i)
+    expect(error.message).toContain(meanings[status])
   })
-
-  test.each(others.filter(([status]) => status === 'unknown'))(
-    'says that an %s operation may have taken effect (%#)',
-    (_, of) => {
-      expect((thrownBy(() => unwrap(of)) as Error).message).toContain('may have taken effect')
-    },
-  )
 
   test('puts the reason into the error message', () => {
     const messageOf = (of: Outcome): string => (thrownBy(() => unwrap(of)) as Error).message
