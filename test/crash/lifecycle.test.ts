@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
+import { createFakeApi, loseResponse, stall, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, test } from 'vitest'
@@ -89,13 +89,13 @@ test(
   'a SIGTERM handler drains within its time limit, and the next start delivers the rest',
   { tags: 'full' },
   async () => {
-    await live(20, [delay(6000)], 'drain', async (life) => {
+    await live(20, [stall({ afterEffect: false })], 'drain', async (life) => {
       await life.queued
-      const began = performance.now()
+      await expect.poll(() => life.fakeApi.ledger.requests, { timeout: 30_000 }).not.toHaveLength(0)
+
       life.child.kill('SIGTERM')
-      expect(await life.ended).toEqual([0, null])
-      // The handler waits 500 ms, whereas the requests in flight would take 6 s.
-      expect(performance.now() - began).toBeLessThan(5000)
+      await expect.poll(() => life.child.exitCode, { timeout: 30_000 }).toBe(0)
+
       life.fakeApi.faults.clear()
       await startAgain(life)
       expect(life.fakeApi.ledger.effects).toHaveLength(20)
@@ -104,7 +104,7 @@ test(
 )
 
 test('installs no SIGTERM handler, so the signal ends the worker', async () => {
-  await live(1, [delay(5000)], '', async ({ queued, child, ended }) => {
+  await live(1, [], 'stay', async ({ queued, child, ended }) => {
     await queued
     child.kill('SIGTERM')
     expect(await ended).toEqual([null, 'SIGTERM'])

@@ -53,11 +53,16 @@ async function setStandby(is: 'away' | 'back'): Promise<void> {
   const isWaiting = async (): Promise<boolean> => {
     const probe = new pg.Client({ connectionString: server.url })
     await probe.connect()
-    const written = probe.query('INSERT INTO probes DEFAULT VALUES').then(() => false)
-    const answer = await Promise.race([written, new Promise<true>((resolve) => setTimeout(() => resolve(true), 300))])
-    written.catch(() => {})
+    const [{ pid }] = (await probe.query('SELECT pg_backend_pid() AS pid')).rows
+    const blocked = "SELECT FROM pg_stat_activity WHERE pid = $1 AND wait_event = 'SyncRep'"
+    let isCommitted = false
+    probe.query('INSERT INTO probes DEFAULT VALUES').then(
+      () => (isCommitted = true),
+      () => {},
+    )
+    await vi.waitUntil(async () => isCommitted || (await pool.query(blocked, [pid])).rowCount, 10_000)
     void probe.end().catch(() => {})
-    return answer
+    return !isCommitted
   }
   await expect.poll(isWaiting, { timeout: 10_000 }).toBe(is === 'away')
 }

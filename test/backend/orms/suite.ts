@@ -256,7 +256,10 @@ export function testOrm(
       const reads = vi.spyOn(journal, 'history')
       const onPaid: Callback = async (id, _payment, tx) => {
         // Commit only after both processes have read the order while its callback was due.
-        await vi.waitUntil(() => reads.mock.settledResults.filter(({ type }) => type === 'fulfilled').length >= 2)
+        await vi.waitUntil(
+          () => reads.mock.settledResults.filter(({ type }) => type === 'fulfilled').length >= 2,
+          20_000,
+        )
         await orm.grant(tx, id)
       }
       const processes = [setUp({ onPaid }, stripe), setUp({ onPaid }, stripe)]

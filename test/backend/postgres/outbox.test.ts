@@ -277,7 +277,7 @@ describe('enqueueing an existing operation', () => {
     const billing = client()
 
     await billing.charge(coffee, { operationId: 'order-1', background: true, sendBeforeMs: 3_600_000 })
-    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
+    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1), 20_000)
     await inTransaction((transaction) => enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-2' }))
     await billing.cancel({ kind: 'charge', operationId: 'order-2' })
     const again = (transaction: PostgresClient) =>

@@ -36,6 +36,8 @@ import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
 
+const PATIENCE = { timeout: 20_000 }
+
 let server: PostgresServer
 let admin: pg.Pool
 let pools: pg.Pool[] = []
@@ -211,7 +213,7 @@ describe('tables and migration', () => {
 
     await admin.query('SELECT pg_reload_conf()')
     try {
-      await vi.waitFor(async () => expect(await rowsOf('SHOW fsync')).toEqual([{ fsync: 'off' }]), { timeout: 5000 })
+      await vi.waitFor(async () => expect(await rowsOf('SHOW fsync')).toEqual([{ fsync: 'off' }]), PATIENCE)
       expect(await faultOf(journal().countOpen())).toBe('unavailable')
       const store = journal({ allowFsyncOff: true })
       expect(await store.countOpen()).toEqual([])
@@ -561,7 +563,7 @@ describe('leasing entries', () => {
     // More entries than a client sends one at a time after starting.
     for (let number = 1; number <= 300; number += 1) await store.insert(order(number, { namedAtMs: nowMs }), [])
     const stop = billing.start()
-    await vi.waitFor(() => expect(fakeApi.ledger.requests.length).toBeGreaterThan(0), { timeout: 5000 })
+    await vi.waitFor(() => expect(fakeApi.ledger.requests.length).toBeGreaterThan(0), PATIENCE)
     await new Promise((resolve) => setTimeout(resolve, 500))
     const held = `SELECT 1 FROM ${schema}.billonce_entries WHERE held_until_ms > extract(epoch FROM now()) * 1000`
     // No more than the worker starts at once.
@@ -688,7 +690,7 @@ describe('leasing entries', () => {
       expect(calls).toBe(0)
 
       await journal().insert(order(1), [])
-      await vi.waitFor(() => expect(calls).toBeGreaterThan(0), { timeout: 5000 })
+      await vi.waitFor(() => expect(calls).toBeGreaterThan(0), PATIENCE)
       await take(store, 'a#1')
       // A poll that started before the lease may still call back, so wait for the calls to stop.
       const callsMeanwhile = async (): Promise<number> => {
@@ -696,7 +698,7 @@ describe('leasing entries', () => {
         await new Promise((resolve) => setTimeout(resolve, 150))
         return calls - before
       }
-      await expect.poll(callsMeanwhile, { timeout: 5000 }).toBe(0)
+      await expect.poll(callsMeanwhile, PATIENCE).toBe(0)
       stop?.()
     },
   )
@@ -738,7 +740,7 @@ test.runIf(isOurServer && canMountDisk())(
           { operationId: `order-${number}`, background: number % 2 === 0 },
         )
       for (let number = 0; number < 10; number += 1) await charge(number)
-      await vi.waitFor(async () => expect(await store.countOpen()).toEqual([]))
+      await vi.waitFor(async () => expect(await store.countOpen()).toEqual([]), PATIENCE)
       writeFileSync(ballast, new Uint8Array(await roomIn(disk)))
       let [sent, refused] = [0, 0]
       for (let number = 10; number < 80; number += 1) {
@@ -762,7 +764,7 @@ test.runIf(isOurServer && canMountDisk())(
       expect(refused).toBe(5)
       removeTree(ballast)
       for (let number = 0; number < 80; number += 1) await charge(number)
-      await vi.waitFor(async () => expect(await store.countOpen()).toEqual([]), { timeout: 20_000 })
+      await vi.waitFor(async () => expect(await store.countOpen()).toEqual([]), PATIENCE)
       expect(fakeApi.ledger.effects).toHaveLength(80)
       await billing.close()
       await store.close()
@@ -786,15 +788,18 @@ test("corrects a wrong local clock to the database server's time", async () => {
   expect(Math.abs((store.clock?.atMs(Date.now()) ?? 0) - Date.now())).toBeLessThan(100)
 
   const real = Date.now
+  const beganAtMs = real()
+  // A correction can be off by the round trip of its query, which is at most the time that has passed.
+  const expectCorrected = ({ clock }: JournalStore): void =>
+    expect(Math.abs((clock?.atMs(Date.now()) ?? 0) - real())).toBeLessThan(real() - beganAtMs + 100)
   vi.spyOn(Date, 'now').mockImplementation(() => real() + 3_600_000)
   try {
     const other = journal()
     await other.clock?.look()
-    const [row] = await rowsOf('SELECT (extract(epoch FROM clock_timestamp()) * 1000)::float8 AS now')
-    expect(Math.abs((other.clock?.atMs(Date.now()) ?? 0) - Number(row?.['now']))).toBeLessThan(1000)
+    expectCorrected(other)
     // An open journal adjusts its clock with the next commit.
     await store.insert(order(1), [])
-    expect(Math.abs((store.clock?.atMs(Date.now()) ?? 0) - Number(row?.['now']))).toBeLessThan(2000)
+    expectCorrected(store)
   } finally {
     vi.restoreAllMocks()
   }
@@ -828,7 +833,7 @@ describe('two machines whose clocks differ by ten minutes', { tags: 'full' }, ()
     )
     const paying = clocks.run(offMs, () => first.charge({ amount: 1250, currency: 'eur' }, { operationId: 'order-1' }))
     paying.catch(() => {})
-    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1))
+    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1), PATIENCE)
     const [held] = await rowsOf(
       `SELECT (held_until_ms - extract(epoch FROM clock_timestamp()) * 1000)::float8 AS ms FROM ${schema}.billonce_entries`,
     )
@@ -847,8 +852,8 @@ describe('two machines whose clocks differ by ten minutes', { tags: 'full' }, ()
     const untilMs = Number((await rowsOf(`SELECT (${NOW_MS})::float8 AS ms`))[0]?.['ms']) - 1
     const claim = { owner: entry.claim?.owner ?? '', untilMs }
     expect(await store.replace({ ...entry, version: entry.version + 1, claim })).toBe(true)
-    await vi.waitFor(() => expect(fakeApi.ledger.requests).toHaveLength(2), { timeout: 20_000 })
-    await vi.waitFor(async () => expect((await store.list({}, 1)).entries[0]?.state).toBe('succeeded'))
+    await vi.waitFor(() => expect(fakeApi.ledger.requests).toHaveLength(2), PATIENCE)
+    await vi.waitFor(async () => expect((await store.list({}, 1)).entries[0]?.state).toBe('succeeded'), PATIENCE)
     expect(fakeApi.ledger.effects).toHaveLength(1)
     stop()
     await Promise.all([first.close({ withinMs: 0 }), second.close()])

@@ -14,7 +14,8 @@ const billing = createBillingClient({
   scope: 'org_42/test',
   credentials: {},
   journal: sqliteJournal({ path }),
-  retry: { attemptTimeoutMs: how === 'drain' ? 20_000 : 1500 },
+  // With `drain`, a stalled request outlasts the test, so only `withinMs` can end the wait for it.
+  retry: { attemptTimeoutMs: how === 'drain' ? 600_000 : 1500 },
 })
 if (how === 'drain') {
   process.once('SIGTERM', () => {

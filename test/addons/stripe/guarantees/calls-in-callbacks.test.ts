@@ -6,6 +6,7 @@ import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest'
 import { newDatabase } from '../../../support/postgres.ts'
 import type { PostgresServer } from '../../../support/postgres.ts'
+import { settled, virtualTime } from '../../../support/world.ts'
 import { PACK, PLAN } from '../checkout/hosted-shop.ts'
 import { chairs, openShop } from '../shop.ts'
 import { DEBIT, ID, saveCard, VISA } from './actions.ts'
@@ -130,12 +131,14 @@ describe('on PostgreSQL', () => {
 })
 
 describe('without transactions', () => {
+  virtualTime()
+
   test('cancel works in onExpired, and does not wait for it', async () => {
     const { results, trigger } = setUp('memory', 'onExpired', (payments) =>
-      // Nothing here does I/O, so only a wait for the callback itself can lose this race.
-      Promise.race([cancel(payments), new Promise((resolve) => setTimeout(resolve, 4000).unref())]),
+      // A call that waits for the callback gives up after five seconds, and so loses this race.
+      Promise.race([cancel(payments), new Promise((resolve) => setTimeout(resolve, 4000))]),
     )
-    await trigger()
+    await settled(trigger())
     expect(results).toEqual(['canceled'])
   })
 
@@ -143,13 +146,13 @@ describe('without transactions', () => {
     const { shop, results, trigger } = setUp('memory', 'onFailed', (payments) =>
       payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) }),
     )
-    await trigger()
+    await settled(trigger())
     await vi.waitFor(() => expect([results, shop.told]).toMatchObject([[{ status: 'paid' }], [ID]]))
   })
 
   test('checkout in onFailed gets checking beside onExpired, and onError says why', async () => {
     const { shop, results, trigger } = setUp('memory', 'onFailed', checkout)
-    await trigger()
+    await settled(trigger())
     expect(results).toEqual([{ status: 'checking' }])
     expect(shop.errors.map(String)).toEqual([expect.stringContaining('only after onFailed has returned')])
   })
