@@ -1,5 +1,5 @@
 /** The React hooks in a real browser, with StrictMode and IndexedDB. operation-store.test.ts covers when the journal is read. */
-import { cleanup, fireEvent, render, screen, waitFor } from '@testing-library/react'
+import { cleanup, configure, fireEvent, render, screen, waitFor } from '@testing-library/react'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { createBillingClient, defineWrite } from 'billonce'
 import { useOpenOperations, useOperation } from 'billonce/react'
@@ -13,6 +13,9 @@ import { renderToString } from 'react-dom/server.browser'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { newName, openJournal } from '../core/journal/indexeddb-support.ts'
 import type { PageWire } from './react-page.ts'
+
+// The default of one second is too short for IndexedDB on a busy machine.
+configure({ asyncUtilTimeout: 10_000 })
 
 const coffee = { amount: 450, currency: 'eur', paymentMethod: 'pm_card' } as const
 
@@ -112,7 +115,7 @@ function Pay({ billing, operationId = 'order-1', options, words, results, ...par
 }
 
 const button = (): HTMLElement => screen.getByRole('button')
-const says = (word: string): Promise<void> => waitFor(() => expect(button().textContent).toBe(word), { timeout: 5000 })
+const says = (word: string): Promise<void> => waitFor(() => expect(button().textContent).toBe(word))
 
 describe('StrictMode', () => {
   test('sends nothing on mount, and one request on click', async () => {

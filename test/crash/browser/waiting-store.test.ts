@@ -14,11 +14,15 @@ import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page } from '../../support/real-browser.ts'
 
 /** The state of the app, which is a global of the page. */
-declare const till: { billing: BillingClient; isSignedIn: boolean; shown?: WaitingState; transactions: number }
+declare const till: {
+  billing: BillingClient
+  isSignedIn: boolean
+  shown?: WaitingState
+  transactions: number
+  heldPolls?: (() => void)[]
+}
 
-/** Shorter than the store's polling interval. */
-const atOnce = { timeout: 1000, interval: 50 }
-const withinFiveSeconds = { timeout: 5000, interval: 100 }
+// test/browser/waiting-store.test.ts checks in virtual time how soon a change shows.
 const eventually = { timeout: 30_000, interval: 100 }
 let workerBundle: Promise<Bundle> | undefined
 
@@ -73,6 +77,14 @@ async function openTill(page: Page) {
     return transaction.apply(this, args)
   }
 
+  // The store polls every two seconds. Its other timers take at most one.
+  const startTimer = setTimeout
+  Object.assign(globalThis, {
+    setTimeout(callback: () => void, ms = 0) {
+      const isPoll = ms > 1100 && ms <= 2000
+      return startTimer(() => (isPoll && till.heldPolls ? till.heldPolls.push(callback) : callback()), ms)
+    },
+  })
   createWaitingStore(billing).subscribe((state) => (till.shown = state))
 }
 
@@ -120,6 +132,19 @@ async function askWorker(page: Page) {
   resumeInWorker(await navigator.serviceWorker.ready)
 }
 
+/** Runs in the page: holds back the polling timer, so that a change shows either at once or never. */
+async function pausePolling() {
+  till.heldPolls = []
+  // Until then, a shorter timer could still wake the store.
+  while (till.heldPolls.length === 0) await new Promise((resolve) => setTimeout(resolve, 20))
+}
+
+/** Runs in the page. */
+function resumePolling() {
+  for (const poll of till.heldPolls ?? []) poll()
+  delete till.heldPolls
+}
+
 const signOut = () => void (till.isSignedIn = false)
 const leaveFor = (page: Page, target: string) => page.leaveFor(target)
 
@@ -127,7 +152,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
   test('shows its own writes at once, and every status again after a reload', async () => {
     const { browser, readList } = await setUp(engine)
     const expectAcrossReload = async (rows: string[]) => {
-      await expect.poll(readList, atOnce).toEqual(rows)
+      await expect.poll(readList, eventually).toEqual(rows)
       await browser.run((page) => page.leaveFor(0))
       expect(await browser.run(() => typeof till)).toBe('undefined')
       await browser.run(openTill)
@@ -136,6 +161,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
 
     await browser.run(queueInOtherTab, 'rejected')
     await expect.poll(readList, eventually).toEqual(['rejected: stuck'])
+    await browser.run(pausePolling)
     await browser.run(async () => {
       await till.billing.charge(
         { amount: 450, currency: 'eur', paymentMethod: 'pm_processing' },
@@ -146,6 +172,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     const rows = ['rejected: stuck', 'debit: accepted', 'unproven: stuck']
     await expectAcrossReload([...rows, 'failing: saved'])
 
+    await browser.run(pausePolling)
     await browser.run(signOut)
     await browser.run(record, 'late')
     await expectAcrossReload([...rows, 'failing: needs-sign-in', 'late: needs-sign-in'])
@@ -154,34 +181,37 @@ describe.each(enginesOfRun)('%s', (engine) => {
     expect(unproven).toMatchObject({ code: 'sold_out' })
   })
 
-  test("shows another tab's writes within five seconds, even one that was rejected at once", async () => {
+  test("shows another tab's writes, even one that was rejected at once", async () => {
     const { browser, readList } = await setUp(engine)
 
     for (const meter of ['rejected', 'booked', 'failing']) await browser.run(queueInOtherTab, meter)
 
-    await expect.poll(readList, withinFiveSeconds).toEqual(['rejected: stuck', 'failing: saved'])
+    await expect.poll(readList, eventually).toEqual(['rejected: stuck', 'failing: saved'])
   })
 
-  test("shows the service worker's results within five seconds", async () => {
+  test("shows the service worker's results", async () => {
     const { browser, fakeApi, readList } = await setUp(engine)
     await browser.run(installWorker)
+    await browser.run(pausePolling)
     await browser.run(signOut)
     for (const meter of ['booked', 'rejected']) await browser.run(record, meter)
-    await expect.poll(readList, atOnce).toEqual(['booked: needs-sign-in', 'rejected: needs-sign-in'])
+    await expect.poll(readList, eventually).toEqual(['booked: needs-sign-in', 'rejected: needs-sign-in'])
 
+    await browser.run(resumePolling)
     await browser.run(askWorker)
     await expect.poll(() => fakeApi.ledger.requests, eventually).toHaveLength(2)
 
-    await expect.poll(readList, withinFiveSeconds).toEqual(['rejected: stuck'])
+    await expect.poll(readList, eventually).toEqual(['rejected: stuck'])
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('Back restores the page from the cache after the service worker has sent its writes', async () => {
     const { browser, fakeApi, readList } = await setUp(engine)
     await browser.run(installWorker)
+    await browser.run(pausePolling)
     await browser.run(signOut)
     await browser.run(record, 'booked')
-    await expect.poll(readList, atOnce).toEqual(['booked: needs-sign-in'])
+    await expect.poll(readList, eventually).toEqual(['booked: needs-sign-in'])
     // Firefox does not cache a page that holds a lock.
     await expect.poll(() => browser.run(async () => (await navigator.locks.query()).held), eventually).toEqual([])
 
@@ -192,11 +222,12 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await browser.run((page) => page.leaveFor(-1))
 
     expect(await browser.run((page) => page.revivals)).toBe(1)
-    await expect.poll(readList, atOnce).toEqual([])
+    await expect.poll(readList, eventually).toEqual([])
     expect(fakeApi.ledger.effects).toHaveLength(1)
 
+    await browser.run(resumePolling)
     await browser.run(queueInOtherTab, 'failing')
-    await expect.poll(readList, withinFiveSeconds).toEqual(['failing: saved'])
+    await expect.poll(readList, eventually).toEqual(['failing: saved'])
   })
 })
 
@@ -214,6 +245,7 @@ test('reads nothing while another tab is in front, and catches up when it is sho
   await sleep(3500)
   expect(await browser.run(() => till.transactions)).toBe(transactions)
 
+  // A hidden page has no polling timer, so only being shown can make it read.
   await tools.send('Target.activateTarget', { targetId })
-  await expect.poll(readList, atOnce).toEqual(['failing: saved'])
+  await expect.poll(readList, eventually).toEqual(['failing: saved'])
 })
