@@ -4,7 +4,7 @@
  */
 import { createBillingClient, memoryJournal, RevisionRefusedError } from 'billonce'
 import { expect, test } from 'vitest'
-import { isFull } from '../../support/length.ts'
+import { isFull, isLong } from '../../support/length.ts'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createDialect, ShopServer, withCard } from './server.ts'
 import type { Middleware } from './server.ts'
@@ -105,8 +105,9 @@ const SETUPS = (['shared', 'local'] as const).flatMap((operationIds) =>
 
 test.each(SETUPS)('an order is charged once with %j', async (setup) => {
   const faults: string[] = []
+  const hasThreeSteps = setup.operationIds === 'shared' ? isFull : isLong
 
-  for (const history of listHistories(isFull ? 3 : 2)) {
+  for (const history of listHistories(hasThreeSteps ? 3 : 2)) {
     // If the server forgets a key that has charged, and its 400 is lost too, even the same key charges again.
     const has400 = history.includes('a 400 after charging')
     const hasLoss = history.includes('a lost response') || history.includes('a lost journal')

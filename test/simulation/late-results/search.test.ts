@@ -2,7 +2,7 @@
  * Tries every order in which the results of one charge can arrive, on the pure model. Read servers.ts, steps.ts and
  * invariants.ts for what is searched, and limits.ts for the exceptions.
  */
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { STATE_FAULTS, STEP_FAULTS } from './invariants.ts'
 import type { Fault } from './invariants.ts'
 import { LIMITS } from './limits.ts'
@@ -44,37 +44,46 @@ function* search(server: Server, conditions: Conditions) {
   }
 }
 
-function searchAll(servers: readonly Server[], allConditions: readonly Conditions[]) {
+function searchAll(servers: readonly Server[], conditions: Conditions) {
   const shortestHistories: Partial<Record<Fault, string[]>> = {}
-  const unusedLimits = new Set(Object.keys(LIMITS))
+  const usedLimits = new Set<string>()
 
-  for (const conditions of allConditions) {
-    for (const server of servers) {
-      for (const { fault, history, limit } of search(server, conditions)) {
-        if (limit) unusedLimits.delete(limit)
-        else if (history.length < (shortestHistories[fault]?.length ?? Infinity)) shortestHistories[fault] = history
-      }
+  for (const server of servers) {
+    for (const { fault, history, limit } of search(server, conditions)) {
+      if (limit) usedLimits.add(limit)
+      else if (history.length < (shortestHistories[fault]?.length ?? Infinity)) shortestHistories[fault] = history
     }
   }
 
-  return { shortestHistories, unusedLimits: [...unusedLimits] }
+  return { shortestHistories, usedLimits: [...usedLimits] }
 }
 
 test('results may arrive in any order at two processes, if payments have IDs of their own', () => {
   const servers = SERVERS.filter(({ ids, replays }) => ids === 'distinct' && replays === 'first')
 
-  const { shortestHistories } = searchAll(servers, [{ hasTwoProcesses: true }])
+  const { shortestHistories } = searchAll(servers, { hasTwoProcesses: true })
 
   expect(shortestHistories).toEqual({})
 })
 
-test('results may arrive in any order at every server, and each limit still occurs', { tags: 'full' }, () => {
-  const { shortestHistories, unusedLimits } = searchAll(SERVERS, [
+describe('at every server', { tags: 'full' }, () => {
+  const allConditions: Conditions[] = [
     { losesResponses: true },
     { losesResponses: true, hasTwoProcesses: true },
     { hasTwoProcesses: true, freezes: true },
-  ])
+  ]
+  const searches = SERVERS.map((server) => {
+    let results: ReturnType<typeof searchAll>[] | undefined
+    return [server, () => (results ??= allConditions.map((conditions) => searchAll([server], conditions)))] as const
+  })
 
-  expect(shortestHistories).toEqual({})
-  expect(unusedLimits).toEqual([])
+  test.for(searches)('results may arrive in any order: %j', ([, getResults]) => {
+    for (const { shortestHistories } of getResults()) expect(shortestHistories).toEqual({})
+  })
+
+  test('each limit still occurs', () => {
+    const used = searches.flatMap(([, getResults]) => getResults()).flatMap(({ usedLimits }) => usedLimits)
+
+    expect(new Set(used)).toEqual(new Set(Object.keys(LIMITS)))
+  })
 })
