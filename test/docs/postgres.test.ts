@@ -24,7 +24,7 @@ test('the documented grants are sufficient', async () => {
   try {
     await owner.query(postgresJournalSql({ schema: 'billonce' }))
     await owner.query('CREATE ROLE app LOGIN')
-    const [block] = blocksOf(page, 'sql')
+    const block = blocksOf(page, 'sql').find(({ code }) => code.includes('GRANT'))
     await owner.query(block?.code ?? expect.fail('There is no SQL.'))
     const journal = postgresJournal({ pool, schema: 'billonce', migrate: false })
     expect(await journal.countOpen()).toEqual([])

@@ -102,7 +102,7 @@ test('every error code in the source, including the command line, has a row', ()
 
 test.each([
   ['EvidenceRefusedError', 'errors.md', 'Why evidence is rejected'],
-  ['RevisionRefusedError', 'unknown.md', 'When the call throws'],
+  ['RevisionRefusedError', 'try-again.md', 'When the call throws'],
 ])('every reason of %s has a row in %s', (error, page, heading) => {
   expect(readRows(page, '`reason`', heading).flat().toSorted()).toEqual(listValues(error, 'reason').toSorted())
 })

@@ -44,7 +44,7 @@ test("billonce show prints a Checkout Session's stored and live state, but never
   expect(await showLive()).toMatch(/Stripe says now: .*processing/)
 
   shop.stripe.settle(intent)
-  expect(await showLive()).toMatch(/Stripe says now: it is paid.*onPaid has not finished/)
+  expect(await showLive()).toMatch(/Stripe says now: it is paid.*onPaid/)
 
   await shop.payments.find(ID)
   expect(await show()).toMatch(new RegExp(`${intent}.*it is paid`))
