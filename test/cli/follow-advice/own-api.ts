@@ -292,7 +292,7 @@ export const OWN_API_ROWS = defineRows(
     { name: 'a wrong API key, with --config', cause: withConfig(queued(respond(401))), steps: [RESUME], billed: 1 },
     {
       name: 'usage after a 502',
-      cause: ofUsage(queued(chargedThen502)),
+      cause: withConfig(ofUsage(queued(chargedThen502))),
       steps: [{ ...RESUME, heed: /first stop any charge/, choose: /^Then fix/ }],
       billed: 1,
     },
