@@ -51,7 +51,7 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
 
   // `cancel` refuses a write that may have worked, and `evidence` one whose last attempt may still be running.
   const stop =
-    'If it is not, stop your workers before you fix the cause, or they send it. Wait two minutes, look it up at the billing API, and undo any effect there.'
+    'If it is not, stop your workers before you fix the cause, or they send it. Wait two minutes, look it up at the billing API, and undo any effect there. Start the workers again after this step.'
   return {
     summary: 'It may have taken effect, and is retried with the same key until its key window ends.',
     warning: DO_NOT_CHARGE,
