@@ -20,6 +20,7 @@ export const RELEASES = {
   '0.13.0': 'e2d0adc2',
   '0.14.0': 'f54c7563',
   '0.15.0': '75394792',
+  '0.16.0': '12bc7df6',
 }
 export type Release = keyof typeof RELEASES
 export const ALL_RELEASES = Object.keys(RELEASES) as Release[]
