@@ -4,6 +4,7 @@
  */
 import { existsSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
+import type { WorkerOptions } from 'node:worker_threads'
 import type { JournalEntry } from '../../../../src/core/model/entry.ts'
 import { sqliteJournal } from '../../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../../src/testing/store-suite.ts'
@@ -25,6 +26,21 @@ function tell(line: unknown): void {
 
 function named(index: number, state: JournalEntry['state'] = 'sending', version = 1): JournalEntry {
   return sampleEntry({ operationId: `${name}-${index}`, state, version })
+}
+
+/** Changes each timer of one minute in the journal's thread, whose program is a string in this bundle. */
+function replaceMinuteInThread(delayMs: number): void {
+  const threads = process.getBuiltinModule('node:worker_threads')
+  const prelude = `{
+    const real = setTimeout
+    globalThis.setTimeout = (work, ms) => real(work, ms === 60000 ? ${delayMs} : ms)
+  }`
+  class Worker extends threads.Worker {
+    constructor(program: string, options: WorkerOptions) {
+      super(prelude + program, options)
+    }
+  }
+  Object.assign(threads, { Worker })
 }
 
 const SLEEP = new Int32Array(new SharedArrayBuffer(4))
@@ -119,6 +135,23 @@ async function run(): Promise<void> {
         const { fault, message } = error as { fault?: string; message?: string }
         tell({ fault, message })
       }
+      break
+    }
+    // Inserts `count` entries, and stays idle until it is killed. A minute passes in 100 ms.
+    case 'idle': {
+      replaceMinuteInThread(100)
+      for (let index = 0; index < count; index++) await journal.insert(named(index), [])
+      tell('inserted')
+      setInterval(() => undefined, 1000)
+      break
+    }
+    // Inserts one entry and ends, with or without closing the journal. A minute takes a day.
+    case 'end':
+    case 'close-and-end': {
+      replaceMinuteInThread(86_400_000)
+      await journal.insert(named(0), [])
+      if (command === 'close-and-end') await journal.close()
+      tell('done')
       break
     }
     case 'owner': {
