@@ -1,5 +1,6 @@
 /** Prepares a `resume()` that runs beside an application, or after its crash. */
 import type { JournalStore } from '../core/journal/store.ts'
+import type { JournalEntry } from '../core/model/entry.ts'
 import { updateUnsentRequest } from '../core/model/transitions.ts'
 import { scanEntries } from './source.ts'
 
@@ -8,8 +9,8 @@ export interface Backlog {
   readonly keys: readonly string[]
   /** The number of usage batches that are still collecting events, and so are not due yet. */
   readonly collecting: number
-  /** The names of the entries' dialects. */
-  readonly dialects: ReadonlySet<string>
+  /** The entries' dialects, each once. */
+  readonly dialects: readonly JournalEntry['dialect'][]
 }
 
 /**
@@ -23,10 +24,10 @@ export async function prepareBacklog(
   withinMs: number,
 ): Promise<Backlog> {
   const keys: string[] = []
-  const dialects = new Set<string>()
+  const dialects = new Map<string, JournalEntry['dialect']>()
   let collecting = 0
   for await (const entry of scanEntries(store, { endpoint, scope, states: ['pending', 'sending'] })) {
-    dialects.add(entry.dialect.name)
+    dialects.set(`${entry.dialect.name} ${entry.dialect.version}`, entry.dialect)
     const nowMs = store.clock?.atMs(Date.now()) ?? Date.now()
     // Only a batch has a `notBeforeMs` before its first attempt.
     const waitMs = entry.state === 'pending' && entry.attemptsBegun === 0 ? entry.notBeforeMs - nowMs : 0
@@ -36,5 +37,5 @@ export async function prepareBacklog(
     if (isDue) keys.push(entry.key)
     else collecting += 1
   }
-  return { keys, collecting, dialects }
+  return { keys, collecting, dialects: [...dialects.values()] }
 }
