@@ -1,4 +1,6 @@
 /** What our journals guarantee beyond `storeSuite`, which must not get stricter for other people's journals. */
+import { createBillingClient, standard } from 'billonce'
+import { acknowledgeAlert, findAlerts } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test } from 'vitest'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
@@ -64,6 +66,46 @@ export function testAtomicRemoval(createPlace: CreatePlace): void {
       expect(results.filter(Boolean)).toHaveLength(1)
       const left = await Promise.all([entry, neighbour].map(({ endpoint, key }) => stores[1].get(endpoint, key)))
       expect(left).toEqual(isReplace(results.indexOf(true)) ? [next, neighbour] : [undefined, undefined])
+    }
+  })
+}
+
+/** One process notes the signs that a 3-D Secure was paid, and another checks the alerts. */
+export function testAcceptedAlerts(createPlace: CreatePlace): void {
+  test('keeps the signs that an accepted charge may have been paid', async () => {
+    const [journal, other] = await openTwice(createPlace)
+    const waiting = { id: 'pay_1', status: 'requires_action' }
+    let respond = (): Response => Response.json(waiting)
+    const billing = createBillingClient({
+      baseUrl: 'https://billing.test',
+      scope: 'shop/test',
+      credentials: {},
+      dialect: standard({ lookUp: { path: () => 'found' } }),
+      journal,
+      fetch: async () => respond(),
+    })
+    onTestFinished(() => billing.close())
+    const poll = async (json: object, status = 200) => {
+      respond = () => Response.json(json, { status })
+      await billing.resume()
+    }
+    const listAlerts = () => findAlerts(other, { olderThanMs: 0 })
+    const readDoubt = async () => (await other.list({}, 1)).entries[0]?.notes?.doubt
+    await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-1' })
+
+    await poll({}, 401)
+    expect(await readDoubt()).toEqual({ failingSinceMs: expect.any(Number) })
+    await poll(waiting)
+    expect(await readDoubt()).toEqual({})
+
+    for (const id of ['pay_0', 'pay_1']) {
+      await poll({ id, status: 'succeeded', amount: 5030 })
+      await expect.poll(listAlerts).toMatchObject([{ reason: 'unknown', detail: 'receipt-differs' }])
+
+      for (const alert of await listAlerts())
+        if ('key' in alert) await acknowledgeAlert(other, alert, { by: 'Ada', why: 'another payment' })
+      await poll({ id, status: 'succeeded', amount: 5030 })
+      expect(await listAlerts()).toEqual([])
     }
   })
 }
