@@ -420,3 +420,22 @@ test('warns of a rejection that is not final, because the usage is slightly olde
   expect(ledger.effects).toHaveLength(1)
   expectWarnings('--older-than 0s')
 })
+
+test('the temporary client that the warning describes bills and ships once', async () => {
+  const { connect, ledger } = setUp()
+  const onSettled = { charge: vi.fn<() => void>() }
+  const atOldUrl = { baseUrl: WRONG_URL, fetch: html(404) }
+  await settled(connect({ ...atOldUrl, onSettled }).charge(coffee, { operationId: 'order-1' }))
+  await settled(connect({ onSettled }).resume())
+  const warning = logs.find((line) => line.includes('temporary client')) ?? ''
+
+  const temporary = connect({
+    ...(!warning.includes('new baseUrl') && atOldUrl),
+    endpoint: `${WRONG_URL}/`,
+    ...(warning.includes('same options') && { onSettled }),
+  })
+  await settled(temporary.resume())
+
+  expect(ledger.effects).toHaveLength(1)
+  expect(onSettled.charge).toHaveBeenCalledOnce()
+})
