@@ -46,6 +46,9 @@ interface Failure {
   readonly message: string
 }
 
+/** The collection may hold entries whatever is wrong with it, so no message advises starting with an empty one. */
+export const SEE_REPAIR = 'Stop every process, and follow "Repair a journal" in billonce/docs/journals.md.'
+
 export const TOO_LARGE = "The operation's entries are too large for one MongoDB document. Send a smaller body."
 
 /** The failures that a retry would meet again. The first that matches wins. */
@@ -54,7 +57,7 @@ const FINAL_FAILURES: readonly Failure[] = [
     codes: [14_031],
     pattern: /over your space quota/,
     fault: 'full',
-    message: 'The database is full. Free some space, or raise its quota.',
+    message: `The database is full. Raise its quota, or free some space, but keep the documents of ${NAME}.`,
   },
   {
     codes: [13, 18],
@@ -67,20 +70,20 @@ const FINAL_FAILURES: readonly Failure[] = [
     codes: [],
     pattern: /hint provided does not correspond/,
     fault: 'damaged',
-    message: `An index of ${NAME} is missing. If the collection was dropped, restore it. Then restart the process.`,
+    message: `An index of ${NAME} is missing. The collection may have been renamed or dropped. ${SEE_REPAIR}`,
   },
   {
     // From creating the indexes: one of that name exists, the collection is a view, or it has other documents.
     codes: [85, 86, 166, DUPLICATE_KEY],
     fault: 'foreign',
-    message: `${NAME} has indexes or documents that are not a journal's. Rename it, or use another database.`,
+    message: `${NAME} has indexes or documents that are not a journal's. ${SEE_REPAIR}`,
   },
   {
     // CannotCreateIndex, CommandNotSupported and NotImplemented. A sharded collection cannot have our unique index:
     // https://www.mongodb.com/docs/manual/core/index-unique/#sharded-clusters-and-unique-indexes
     codes: [67, 115, 238],
     fault: 'foreign',
-    message: `The server does not support an index or a command of the journal. Either ${NAME} is sharded, or the server is not MongoDB itself. Use an unsharded collection on MongoDB, or another journal.`,
+    message: `The server does not support an index or a command of the journal. Either ${NAME} is sharded, or the server is not MongoDB itself. Use an unsharded collection on MongoDB, or another journal, and copy any existing entries there first.`,
   },
 ]
 

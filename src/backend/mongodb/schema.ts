@@ -1,6 +1,7 @@
 /** The indexes of the journal's collection, and the header that says what it is. */
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { assertReadableFormat } from '../../core/journal/remote.ts'
+import { SEE_REPAIR } from './collection.ts'
 import type { Collection } from './collection.ts'
 import type { OperationDocument } from './documents.ts'
 
@@ -36,8 +37,7 @@ export async function openCollection(collection: Collection): Promise<OpenCollec
   if (header) assertReadableFormat(header.format, FORMAT)
   const indexes = await collection.listIndexes()
   // Every index and query inherits the collection's collation, under which two different keys could be equal.
-  if (indexes.some(({ name, collation }) => name === '_id_' && collation))
-    throwForeign('has a collation. Let billonce create the collection')
+  if (indexes.some(({ name, collation }) => name === '_id_' && collation)) throwForeign('has a collation')
   const missing = INDEXES.filter(({ name }) => !indexes.some((index) => index.name === name))
   if (missing.length > 0) await collection.createIndexes(missing)
   if (!header) {
@@ -45,8 +45,7 @@ export async function openCollection(collection: Collection): Promise<OpenCollec
     await collection.insert({ _id: HEADER_ID, keys: [HEADER_ID], format: FORMAT, bornAtMs: Date.now() })
     header = await readHeader(collection)
   }
-  if (header?.format !== FORMAT || !Number.isFinite(header.bornAtMs))
-    throwForeign('has no readable header. Restore it, or use another database')
+  if (header?.format !== FORMAT || !Number.isFinite(header.bornAtMs)) throwForeign('has no readable header')
   return { collection, bornAtMs: header.bornAtMs }
 }
 
@@ -87,7 +86,7 @@ function isHeader(document: Header | OperationDocument): document is Header {
 function assertSameJournal({ bornAtMs }: OpenCollection, header: Header | undefined): void {
   if (header?.bornAtMs === bornAtMs) return
   throw new JournalUnavailableError(
-    'The collection billonce_journal was dropped, emptied or replaced. Restore it from a backup, and restart the process.',
+    `The collection billonce_journal was renamed, dropped, emptied or replaced. ${SEE_REPAIR}`,
     { fault: 'damaged' },
   )
 }
@@ -98,5 +97,5 @@ function toFieldName(kind: string): string {
 }
 
 function throwForeign(problem: string): never {
-  throw new JournalUnavailableError(`The collection billonce_journal ${problem}.`, { fault: 'foreign' })
+  throw new JournalUnavailableError(`The collection billonce_journal ${problem}. ${SEE_REPAIR}`, { fault: 'foreign' })
 }

@@ -42,6 +42,8 @@ interface Failure {
 /** The delays add up to between 1.3 and 2.5 seconds. */
 const BACKOFF = { retries: 6, minTimeout: 20, randomize: true }
 
+const SEE_REPAIR = 'Follow "Repair a journal" in billonce/docs/journals.md.'
+
 /** Drivers share no error codes, but all quote SQLite's messages: https://sqlite.org/rescode.html */
 const FAILURES: readonly (readonly [RegExp, Failure])[] = [
   [
@@ -50,26 +52,26 @@ const FAILURES: readonly (readonly [RegExp, Failure])[] = [
   ],
   [
     /SQLITE_FULL|disk is full|maximum DB size/,
-    { kind: 'final', fault: 'full', message: 'The database is full. Free some space.' },
+    { kind: 'final', fault: 'full', message: 'The database is full. Free some space, but keep the journal.' },
   ],
   [
     /no such table/,
     {
       kind: 'final',
       fault: 'damaged',
-      message: 'A table of the journal is missing. A migration may have dropped it. Restore it from a backup.',
+      message: `A table of the journal is missing, and a restart can create an empty one. If it was renamed, move it back. ${SEE_REPAIR}`,
     },
   ],
   [
     /SQLITE_CORRUPT|is malformed|not a database/,
-    { kind: 'final', fault: 'damaged', message: 'The database is damaged. Restore it.' },
+    { kind: 'final', fault: 'damaged', message: `The database is damaged. ${SEE_REPAIR}` },
   ],
   [
     /no such (column|index)|has no column/,
     {
       kind: 'final',
       fault: 'foreign',
-      message: 'The billonce_ tables lack a column or index of a journal. Check whether a migration has changed them.',
+      message: `The billonce_ tables lack a column or index of a journal. ${SEE_REPAIR}`,
     },
   ],
   [
