@@ -121,6 +121,14 @@ describe('Polar', () => {
     expect(server.sum).toBe(520)
   })
 
+  test('defers a whole batch after a 429 without a body', async () => {
+    const { report, server } = connect(polar(), { retry: { maxAttempts: 1 } })
+    server.faults = [new Response(null, { status: 429, headers: { 'retry-after': '60' } })]
+
+    expect(await report({}, {})).toEqual(['deferred', 'deferred'])
+    expect(server.requests).toHaveLength(1)
+  })
+
   test.each([
     [401, { error: 'invalid_token', error_description: 'Unknown token' }, 'unauthorized'],
     [401, { error: 'Unauthorized', detail: 'Unauthorized' }, 'unauthorized'],
