@@ -72,6 +72,8 @@ describe('an error of NestJS or Fastify', () => {
     [{ message: 'Idempotency-Key has already been used' }, conflict],
     [{ message: 'Same idempotency key, different payload' }, conflict],
     [{ message: 'Cannot reuse an idempotency key' }, conflict],
+    [{ message: 'Duplicate idempotency key' }, conflict],
+    [{ message: 'Idempotency key conflict' }, conflict],
     [{ message: 'Send an idempotency key' }, rejected],
     [{ message: 'The card has expired. Use a different idempotency key.' }, rejected],
     [{ message: 'The card has expired. Do not reuse the idempotency key.' }, rejected],
