@@ -25,7 +25,7 @@ export {
   decideOpeningOrEmit,
   buildEntryDraft,
   applyKey,
-  resolveNames,
+  mayBeSentElsewhere,
   openEntry,
 } from '../delivery/open-entry.ts'
 export type { Opened } from '../delivery/open-entry.ts'

@@ -24,7 +24,7 @@ const wanted = (changes: Partial<Wanted> = {}): Wanted => ({
   idempotencyKey: undefined,
   fingerprint: base.fingerprint,
   volatileFields: [],
-  names: 'shared',
+  mayHaveHiddenEffect: true,
   reopen: false,
   keepsRejections: true,
   ...changes,
@@ -162,7 +162,7 @@ describe('the next revision', () => {
         const want = wanted({
           revision: 2,
           reopen: force,
-          names: force ? 'own' : 'shared',
+          mayHaveHiddenEffect: !force,
         })
         expect(refusalOf([there], want)).toMatchObject({
           code: 'ERR_REVISION_REFUSED',
@@ -218,8 +218,8 @@ describe('a rejection that the server did not cache under the key', () => {
     expect(error.message).toContain('recordEvidence')
   })
 
-  test('allows the next revision with names: "own"', () => {
-    expect(decideOpening([rejected(1, false)], { ...want, names: 'own' }, NOW_MS)).toEqual({
+  test('allows the next revision if no effect can be hidden', () => {
+    expect(decideOpening([rejected(1, false)], { ...want, mayHaveHiddenEffect: false }, NOW_MS)).toEqual({
       kind: 'open',
       revision: 2,
     })
@@ -261,7 +261,7 @@ describe('a contradicted revision', () => {
   test.each<[string, readonly JournalEntry[], Partial<Wanted>]>([
     ['the same revision', [contradicted], {}],
     ['the same revision by number', [contradicted], { revision: 1 }],
-    ['the next revision', [contradicted], { revision: 2, names: 'own' }],
+    ['the next revision', [contradicted], { revision: 2, mayHaveHiddenEffect: false }],
     ['a stored later revision', [contradicted, entry(2, [])], {}],
     ['a stored later revision by number', [contradicted, entry(2, [began])], { revision: 2 }],
     ['the next revision after a later success', [contradicted, entry(2, WAYS.succeeded)], { revision: 3 }],

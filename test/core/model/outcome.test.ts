@@ -252,7 +252,7 @@ test('a conflict error leaks no body, header or digest', () => {
         idempotencyKey: undefined,
         fingerprint: { amount: 'other' },
         volatileFields: [],
-        names: 'shared',
+        mayHaveHiddenEffect: true,
         reopen: false,
         keepsRejections: true,
       },

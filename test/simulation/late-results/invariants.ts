@@ -80,7 +80,7 @@ function allowsNextCard({ entry, nowMs, server: { keepsRejections } }: State): b
     ...entry,
     ...call,
     fingerprint: { paymentMethod: 'next' },
-    names: 'shared',
+    mayHaveHiddenEffect: true,
     keepsRejections,
   } as const
   try {
