@@ -6,12 +6,11 @@ on:
     tags: ['v*']
 permissions: {}
 jobs:
-  release:
+  test:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 120
     permissions:
       contents: read
-      id-token: write
     env:
       BILLONCE_TEST_REQUIRE_HISTORY: 1
     steps:
@@ -19,14 +18,32 @@ jobs:
         with:
           # Tests load older releases from the history.
           fetch-depth: 0
+          persist-credentials: false
       - uses: actions/setup-node@v5
         with:
           node-version: 24
+          package-manager-cache: false
       # ./dev installs mongod with it. A service container would not do, because tests kill the server.
       - uses: mamba-org/setup-micromamba@v2
       - run: test "v$(node -p 'require("./package.json").version')" = "$GITHUB_REF_NAME"
       - run: ./dev check
       - run: ./dev test --full --long
+  # A fresh machine with only the root's packages, so that none of tools/ can change the tarball.
+  build:
+    needs: test
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24
+          package-manager-cache: false
+      - run: npm ci --ignore-scripts --workspaces=false
       - run: npm run build
       # For provenance, npm requires `repository.url` to match the repository that runs the build.
       - name: Pack
@@ -39,10 +56,26 @@ jobs:
           name: package
           path: billonce-*.tgz
           overwrite: true
-      - run: npm publish ./billonce-*.tgz --provenance --access public
+  # Any code in this job could publish, so it installs no packages.
+  publish:
+    needs: build
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    permissions:
+      id-token: write
+    steps:
+      # For its npm, which supports trusted publishing.
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 24
+          package-manager-cache: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: package
+      - run: npm publish ./billonce-*.tgz --provenance --access public --ignore-scripts
   # A separate job, so that no dependency runs with write permission and a rerun does not publish again.
   attach:
-    needs: release
+    needs: publish
     runs-on: ubuntu-latest
     timeout-minutes: 5
     permissions:
