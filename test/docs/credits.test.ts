@@ -185,6 +185,23 @@ test('a week of packs and images ends with the right credits', async () => {
   expect(await shop.credits.balance(user.id)).toMatchObject({ held: 0 })
 })
 
+test('a job that crashed after `consume` stays paid until it is refunded (rule 3)', async () => {
+  const { user, credits, world, grant, getAvailable } = await setUp()
+  const job = { operationId: 'export:1' }
+  const consume = () => credits.consume(user.id, 400, job)
+  await grant(1000)
+  expect(await consume()).toMatchObject({ status: 'consumed', isRepeat: false })
+
+  // The process dies before the work. Unlike a hold, the deduction never times out.
+  world.aheadMs = 31 * DAY_MS
+  expect(await consume()).toMatchObject({ status: 'consumed', isRepeat: true })
+  expect(await getAvailable()).toBe(600)
+
+  await credits.refund(user.id, job)
+  expect(await getAvailable()).toBe(1000)
+  expect(await consume()).toMatchObject({ status: 'refunded' })
+})
+
 describe('a reversed pack', () => {
   test('loses its share once for each refund, and gets it back if the refund fails', async () => {
     const { stripe, payPack, deliverWebhooks, getAvailable, errors } = await setUp()
