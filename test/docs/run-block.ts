@@ -1,11 +1,12 @@
 /** Runs code blocks of the docs in this process. */
 import ts from 'typescript'
-import { blocksOf, textOf } from './markdown.ts'
+import { blocksOf, examplesOf, textOf } from './markdown.ts'
 import { transpile } from './transpile.ts'
 
 /**
  * Runs the block that contains `marker`, with `scope` in place of its imports, and returns the expression `result`.
- * The blocks of several markers run as one module, and may come from several pages.
+ * The blocks of several markers run as one module, and may come from several pages. The blocks of a source file are
+ * its `@example`s.
  */
 export async function runBlock<T>(
   path: string | readonly string[],
@@ -13,7 +14,9 @@ export async function runBlock<T>(
   scope: object,
   result: string,
 ): Promise<T> {
-  const blocks = ['ts', 'js'].flatMap((language) => [path].flat().flatMap((page) => blocksOf(textOf(page), language)))
+  const texts = [path].flat().map(textOf)
+  const fenced = ['ts', 'js'].flatMap((language) => texts.flatMap((text) => blocksOf(text, language)))
+  const blocks = [...fenced, ...texts.flatMap(examplesOf)]
   const sources = [marker].flat().map((text) => {
     const block = blocks.find(({ code }) => code.includes(text))
     if (!block) throw new Error(`${String(path)} has no block with ${text}.`)
