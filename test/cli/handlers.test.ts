@@ -93,7 +93,10 @@ test('a config module that names a scope or endpoint runs its handler only there
   await run('resume', '--scope', 'shop/test', ...config({ baseUrl: 'https://live.example.com' }), '--endpoint', 'x')
   await run('cancel', 'charge:order-2', ...config({ endpoint: 'live-api' }))
   const elsewhere = await run('resume', '--scope', 'shop/test', ...config({ scope: 'shop/live' }))
-  expect(elsewhere).toMatchObject({ code: 0, stderr: expect.stringContaining('no other scope') })
+  expect(elsewhere).toMatchObject({
+    code: 0,
+    stderr: expect.stringContaining('names a scope or endpoint, its handler runs only'),
+  })
   expect(listHandled()).toEqual([])
 
   await run('resume', ...config({ scope: 'shop/test' }))

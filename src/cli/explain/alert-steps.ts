@@ -53,13 +53,13 @@ function buildStep(name: string, group: Alert[], advice: Advice, others: readonl
     ...(advice.checks ?? []),
     sendsOthers && `Follow the other steps for ${name} first, because retry --all also sends their writes.`,
     offersAll &&
-      'Choose for each entry, and list the alerts again just before retry --all. It also sends the writes of newer alerts.',
+      'Make the choice below for each entry. List the alerts again just before you run retry --all, because it also sends the writes of newer alerts.',
   ]
   const notes = [
     ...(advice.notes ?? []),
     wantsAll &&
       !offersAll &&
-      'Once you have resolved the charges that may have been made, this step sends all at once.',
+      'Once you have resolved the charges that may have been made, this step offers one command that sends all of its writes.',
     // The table does not show which of several steps belongs to an entry.
     others.length > 0 && describeKeys(group),
     hasManyResults && 'To record many results with one command, see billonce help evidence.',

@@ -5,7 +5,7 @@ import { DO_NOT_CHARGE, DONE, NOT_APPLIED } from './write.ts'
 
 /** A checkout's handler compares the receipt's amount and currency with the order before it ships. */
 const RECORD_PAYMENT: readonly Choice[] = [
-  ['If it was paid, with the amount in minor units', 'applied-with-price'],
+  ['If it was paid, run this with the amount in minor units', 'applied-with-price'],
   NOT_APPLIED,
 ]
 const SEARCH_PAYMENTS = "Search the provider's payments for this order."
@@ -17,21 +17,21 @@ export function adviseOnTry({ reason, detail }: EntryAlert): Advice | undefined 
       summary: "A customer's payment has failed, and nothing was charged.",
       warning: 'Only the customer can try again, in the checkout.',
       checks: [
-        'For a detail such as unauthorized or not-sent, check the credentials and the URL.',
-        "For a provider's code, read its response in billonce show --body.",
+        'If the detail is a reason such as unauthorized or not-sent, check the credentials and the URL.',
+        "If the detail is a provider's error code, read the response with billonce show --body.",
       ],
       choices: [DONE],
     }
   if (reason === 'paid-twice')
     return {
       summary: 'The customer has paid in two payment sessions.',
-      checks: ['Keep the payment whose ID your order has stored, and refund the other unless that is done.'],
+      checks: ['Keep the payment whose ID your order has stored, and refund the other, unless it is already refunded.'],
       choices: [DONE],
     }
   if (reason === 'contradicted')
     return {
       summary: "Two results of a customer's payment contradict each other.",
-      checks: [SEARCH_PAYMENTS, 'If it was paid twice, refund one payment unless that is done.'],
+      checks: [SEARCH_PAYMENTS, 'If it was paid twice, refund one payment, unless one is already refunded.'],
       choices: RECORD_PAYMENT,
     }
   if (reason === 'unknown' && detail === 'receipt-differs')
@@ -40,7 +40,7 @@ export function adviseOnTry({ reason, detail }: EntryAlert): Advice | undefined 
         'The provider has reported another amount or currency, a payment that was given back, or a response that was not understood.',
       checks: [`${SEARCH_PAYMENTS} The customer cannot try again until you record the result.`],
       choices: [
-        ['To let it count as paid, with the price in this alert', 'applied-with-price'],
+        ['To let it count as paid, run this with the price in this alert', 'applied-with-price'],
         ['If you have refunded it, or it had no effect and never will', 'not-applied'],
       ],
     }
@@ -52,7 +52,7 @@ export function adviseOnTry({ reason, detail }: EntryAlert): Advice | undefined 
     }
   if (reason === 'action-required' || reason === 'still-processing')
     return {
-      summary: "No look-up has reported the end of a customer's payment.",
+      summary: "No status check has found a final result for a customer's payment.",
       checks: [
         'Check its status at the provider. A slow bank debit only needs more time.',
         'If it is flagged or only authorized, capture or void it there before it lapses.',

@@ -10,13 +10,37 @@ const NOT_SENT_ELSEWHERE = 'Check that no other device or lost journal has sent 
 const RAISE_TIME_LIMIT = 'If you queue charges in bulk, pass a sendBeforeMs of 23 hours; the default is one hour.'
 /** The meter is part of the operation's identity, so a call with another one does not replace this entry. */
 const OTHER_METER =
-  'Another meter makes it another operation. Then do not retry this one, and acknowledge any alert that it has.'
+  'If you correct the meter, the call creates a separate operation. In that case, do not retry this entry, and acknowledge any alert that it has.'
+
+/** The choices that ask for a call with `tryAgain`, either at once or after recording "not applied". */
+const NEW_CALLS = {
+  prunedBody: {
+    atOnce: 'If it is unpaid and owed, repeat the call with your own data, the same operationId, and tryAgain: true',
+    afterEvidence:
+      'If it is unpaid and owed, first run the command below. Then repeat the call with your own data, the same operationId, and tryAgain: true',
+  },
+  otherCard: {
+    atOnce:
+      'If the card has failed, ask the customer for another card. Once you have it, repeat the call with that card, the same operationId, and tryAgain: true',
+    afterEvidence:
+      'If the card has failed, ask the customer for another card. Once you have it, run the command below. Then repeat the call with that card, the same operationId, and tryAgain: true',
+  },
+  correction: {
+    atOnce:
+      'If it is unpaid and its stored body or path is wrong, repeat the call with your correction, the same operationId, and tryAgain: true',
+    afterEvidence:
+      'If it is unpaid and its stored body or path is wrong, first run the command below. Then repeat the call with your correction, the same operationId, and tryAgain: true',
+  },
+}
 
 export function adviseOnStopped(entry: JournalEntry, obstacles: readonly RetryObstacle[]): Advice {
   const isInDoubt = obstacles.includes('may-have-worked') || obstacles.includes('may-predate-journal')
   if (isInDoubt && entry.state === 'unknown') return adviseOnDoubt(entry.reason)
   if (obstacles.includes('replaced') || obstacles.includes('may-have-worked'))
-    return { summary: 'Another revision has or may have taken effect, so follow its step.', warning: DO_NOT_CHARGE }
+    return {
+      summary: 'Another revision of this operation took effect, or may have. Follow the step for that revision.',
+      warning: DO_NOT_CHARGE,
+    }
   if (isInDoubt) return adviseOnDoubt('may-predate-journal')
 
   const needsLookUp = mayHideEffect(entry)
@@ -32,7 +56,7 @@ export function adviseOnStopped(entry: JournalEntry, obstacles: readonly RetryOb
     ],
     choices: [
       needsLookUp && ['If it took effect, run this twice. The second run overrules the error', 'applied'],
-      toWriteOff(entry, 'If it is no longer owed'),
+      toNotOwed(entry),
       ...choices,
     ],
   }
@@ -70,7 +94,7 @@ const BY_DOUBT: Readonly<Partial<Record<UnknownReason, Advice>>> = {
     checks: ['Look up what the billing API has billed under this key.'],
     choices: [
       ['If that is this same purchase, as from another device', 'applied'],
-      ['If this one had no effect and never will', 'not-applied'],
+      ['If this write had no effect and never will', 'not-applied'],
     ],
   },
   'may-predate-journal': {
@@ -79,14 +103,14 @@ const BY_DOUBT: Readonly<Partial<Record<UnknownReason, Advice>>> = {
   },
   superseded: {
     summary: 'Another revision or a cancel request has stopped it, but it may have taken effect first.',
-    checks: ['Look it up at the billing API by its key. Its operation ID also finds the other revisions.'],
+    checks: ['Look it up at the billing API by its key. A search by operation ID would also find the other revisions.'],
   },
 }
 
 function summarize(entry: JournalEntry): string {
   if (entry.state === 'canceled') return 'It was not sent in time, so this journal has not billed it.'
   if (isNeverSent(entry)) return 'This journal never sent it.'
-  if (entry.state !== 'rejected') return 'The server accepted no attempt of this journal.'
+  if (entry.state !== 'rejected') return 'The server accepted no attempt from this journal.'
 
   return {
     declined: 'It was declined, and is not billed.',
@@ -95,32 +119,50 @@ function summarize(entry: JournalEntry): string {
   }[entry.rejection.kind]
 }
 
+function toNotOwed(entry: JournalEntry): Choice {
+  return entry.state === 'rejected'
+    ? toWriteOff(entry, 'If it is no longer owed, close the order or job in your own data')
+    : toWriteOff(entry, 'If it is no longer owed')
+}
+
 /** An acknowledgment stops no call: a repeat still sends an expired write, and `tryAgain` a rejected one. */
 function toWriteOff(entry: JournalEntry, condition: string): Choice {
   if (entry.state === 'canceled') return [condition, 'cancel']
   if (entry.state !== 'rejected') return [condition, 'acknowledge']
 
-  const sender = isSdkWrite(entry) ? 'a repeated call' : 'tryAgain'
-  const close = `${condition}, close the order or job in your own data, or ${sender} sends it`
-  return entry.notes?.unseen ? [`${close}. Then`, 'acknowledge'] : [close]
+  const risk = isSdkWrite(entry)
+    ? 'If you leave it open, your code could repeat the SDK call, which sends this write again'
+    : 'If you leave it open, your code could send this write again with tryAgain'
+  return entry.notes?.unseen
+    ? [`${condition}. ${risk}. Once you have closed the order or job, acknowledge the alert`, 'acknowledge']
+    : [`${condition}. ${risk}`]
 }
 
 function chooseWayToBill(entry: JournalEntry, obstacles: readonly RetryObstacle[]): Partial<Advice> {
-  const billElsewhere = (why: string, how: string): Partial<Advice> => ({
-    choices: [toWriteOff(entry, `If it is owed, ${how}, because ${why}. When that is done`)],
+  const afterwards =
+    entry.state === 'rejected'
+      ? 'When you have billed it, close the order or job in your own data'
+      : 'When you have billed it, run this'
+  const billElsewhere = (instruction: string): Partial<Advice> => ({
+    choices: [toWriteOff(entry, `${instruction} ${afterwards}`)],
   })
 
   if (isSdkWrite(entry)) {
     const isKeySpent =
       obstacles.includes('declined') ||
       entry.attempts.some(({ result }) => result === 'recorded-failure' || result === 'conflict')
-    if (isKeySpent) return billElsewhere('this one gets the same failure', 'make the SDK call with a new key')
+    if (isKeySpent)
+      return billElsewhere(
+        'If it is owed, make the SDK call with a new key, because the old key gets the same failure.',
+      )
     return { choices: [['If it is owed, fix the cause, and repeat the SDK call with the same idempotency key']] }
   }
   if (obstacles.includes('too-late'))
-    return billElsewhere('the server does not accept an event this old', 'bill it in another way')
+    return billElsewhere('If it is owed, bill it in another way, because the server does not accept an event this old.')
   if (obstacles.includes('key-conflict'))
-    return billElsewhere('another operation has this one', 'bill it under a new operationId')
+    return billElsewhere(
+      'If it is owed, bill it under a new operationId, because a different operation already uses its ID.',
+    )
 
   return adviseRetry(entry, obstacles)
 }
@@ -133,12 +175,11 @@ function adviseRetry(entry: JournalEntry, obstacles: readonly RetryObstacle[]): 
   // After anything but a decline, the client may refuse the next revision without that evidence.
   const isDecline = state === 'rejected' && entry.rejection.kind === 'declined'
   const needsEvidence = mayHaveCharged || (isShared && !isDecline)
-  const toNewCall = (condition: string, params: string): Choice => {
-    const call = `repeat the call with ${params}, the same operationId, and tryAgain: true`
-    return needsEvidence ? [`${condition}, run this, then ${call}`, 'not-applied'] : [`${condition}, ${call}`]
-  }
+  const toNewCall = (name: keyof typeof NEW_CALLS): Choice =>
+    needsEvidence ? [NEW_CALLS[name].afterEvidence, 'not-applied'] : [NEW_CALLS[name].atOnce]
+
   // Its body was pruned.
-  if (obstacles.includes('not-retryable')) return { choices: [toNewCall('If it is unpaid and owed', 'your own data')] }
+  if (obstacles.includes('not-retryable')) return { choices: [toNewCall('prunedBody')] }
 
   // No server has objected to a write that was never sent. If it is older than the journal, a new call would stop again.
   const wasRejected = state === 'rejected' && !isNeverSent(entry)
@@ -149,9 +190,8 @@ function adviseRetry(entry: JournalEntry, obstacles: readonly RetryObstacle[]): 
   return {
     checks: [state !== 'rejected' && CHECK_QUEUE, describeUrlCheck(entry)],
     choices: [
-      mayNeedOtherCard &&
-        toNewCall('If the card has failed, ask the customer for another card. Once you have it', 'that card'),
-      isInvalid && toNewCall('If it is unpaid and its stored body or path is wrong', 'your correction'),
+      mayNeedOtherCard && toNewCall('otherCard'),
+      isInvalid && toNewCall('correction'),
       ['If it is unpaid and owed, fix any cause, and resend the stored request', isShared ? 'retry-unshared' : 'retry'],
     ],
     notes: [

@@ -2,20 +2,21 @@
 import type { EntryAlert } from 'billonce/admin'
 import { isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
 import { formatIsoTime } from '../output/format.ts'
-import type { Advice } from './advice.ts'
+import type { Advice, Choice } from './advice.ts'
 import { DO_NOT_CHARGE, DONE } from './write.ts'
 
 type AdviceByReason = Readonly<Partial<Record<EntryAlert['reason'], Advice>>>
 
 export const DO_NOT_REFUND = 'Do not refund in another way.'
-const RESUME = 'run payments.start() or payments.resume() in your backend'
-const FIX_AND_RESUME = `fix any error that onError reports, and ${RESUME}`
-const CLOSE = 'close the order, which needs STRIPE_SECRET_KEY'
+const RESUME_IF_ENDED: Choice = ['If it has ended, run payments.start() or payments.resume() in your backend']
+const OTHERWISE_RESUME: Choice = [
+  'Otherwise, fix any error that onError reports, and run payments.start() or payments.resume() in your backend',
+]
 
 const FOR_ORDERS: AdviceByReason = {
   contradicted: {
     summary: 'Stripe has a payment that did not pay this order.',
-    checks: ['If it is not owed, refund it unless that is done.'],
+    checks: ['If it is not owed, refund it, unless it is already refunded.'],
     choices: [DONE],
   },
   unknown: {
@@ -27,14 +28,23 @@ const FOR_ORDERS: AdviceByReason = {
   undelivered: {
     summary: 'A payment has no result yet, and may still pay the order.',
     warning: 'Do not charge in another way until the order is closed.',
-    checks: ['Check that it is still owed before you fix the cause, because your backend then finishes the payment.'],
-    choices: [[`If it is no longer owed or can never end, ${CLOSE}`, 'close-order'], [`Otherwise, ${FIX_AND_RESUME}`]],
+    checks: ['Check that it is still owed before you fix the cause. After the fix, your backend finishes the payment.'],
+    choices: [
+      [
+        'If it is no longer owed or can never end, close the order. This command needs STRIPE_SECRET_KEY',
+        'close-order',
+      ],
+      OTHERWISE_RESUME,
+    ],
   },
   'still-processing': {
     summary: 'Stripe accepted the payment three weeks ago.',
     warning: DO_NOT_CHARGE,
-    checks: ['Check its status in the Stripe Dashboard, and your webhooks.'],
-    choices: [[`If it has ended, ${RESUME}`], [`If it can never end, ${CLOSE}`, 'close-order']],
+    checks: ['Check its status in the Stripe Dashboard, and check that your webhooks work.'],
+    choices: [
+      RESUME_IF_ENDED,
+      ['If it can never end, close the order. This command needs STRIPE_SECRET_KEY', 'close-order'],
+    ],
   },
 }
 
@@ -43,18 +53,25 @@ const FOR_REFUNDS: AdviceByReason = {
     summary: 'Stripe may still make this refund, even if its Dashboard does not list it.',
     warning: DO_NOT_REFUND,
     checks: ["Ask Stripe's support about the request with this idempotency key."],
-    choices: [[`If Stripe has made it, ${RESUME}`], ['If support confirms that it will never be made', 'not-applied']],
+    choices: [
+      ['If Stripe has made it, run payments.start() or payments.resume() in your backend'],
+      ['If support confirms that it will never be made', 'not-applied'],
+    ],
   },
   undelivered: {
     summary: 'The refund or dispute has no result yet.',
     warning: DO_NOT_REFUND,
-    choices: [[`To finish it, ${FIX_AND_RESUME}`]],
+    choices: [
+      [
+        'To finish it, fix any error that onError reports, and run payments.start() or payments.resume() in your backend',
+      ],
+    ],
   },
   'still-processing': {
     summary: 'Stripe accepted the refund three weeks ago, and may still pay it out.',
     warning: DO_NOT_REFUND,
-    checks: ['Check its status in the Stripe Dashboard, and your webhooks.'],
-    choices: [[`If it has ended, ${RESUME}`], ["If Stripe's support says that it only needs more time", 'acknowledge']],
+    checks: ['Check its status in the Stripe Dashboard, and check that your webhooks work.'],
+    choices: [RESUME_IF_ENDED, ["If Stripe's support says that it only needs more time", 'acknowledge']],
   },
 }
 
@@ -70,10 +87,12 @@ export function adviseOnRenewal(alert: EntryAlert): Advice | undefined {
   if (isWaitingGrantEntry(alert))
     return {
       summary: 'A customer has paid for a price that grants.prices lacks.',
-      warning: 'Do not grant the credits yourself, because listing the price grants them too.',
+      warning: 'Do not grant the credits yourself, because billonce also grants them once you add the price.',
       choices: [
         ['If the price was given as price_data, and no credits are owed', 'acknowledge'],
-        [`Otherwise, list it, with 0 if it buys no credits. Then ${FIX_AND_RESUME}`],
+        [
+          'Otherwise, add the price to grants.prices, with 0 if it buys no credits. Then fix any error that onError reports, and run payments.start() or payments.resume() in your backend',
+        ],
       ],
     }
   if (alert.reason !== 'undelivered') return undefined
@@ -82,12 +101,16 @@ export function adviseOnRenewal(alert: EntryAlert): Advice | undefined {
     const since = `new Date('${formatIsoTime(alert.sinceMs)}')`
     return {
       summary: 'Stripe has dropped events before they were read.',
-      choices: [[`To catch up, have your backend call\npayments.restore({ since: ${since} })\nwith its callbacks`]],
+      choices: [
+        [
+          `To catch up, call\npayments.restore({ since: ${since} })\nin your backend, on a payments object that has your callbacks`,
+        ],
+      ],
     }
   }
   return {
     summary: 'Renewals or refunds could not be read from Stripe.',
-    choices: [['If you no longer need them', 'acknowledge'], [`Otherwise, ${FIX_AND_RESUME}`]],
+    choices: [['If you no longer need them', 'acknowledge'], OTHERWISE_RESUME],
   }
 }
 
@@ -96,16 +119,19 @@ export function adviseOnFailedPayment({ detail }: EntryAlert): Advice {
     return {
       summary: 'The first payment failed, but the subscription is still active.',
       choices: [
-        ['To let the customer sign up again, cancel it in the Stripe Dashboard'],
-        [`To keep it, ${CLOSE}`, 'close-order'],
+        ['To let the customer sign up again, cancel the subscription in the Stripe Dashboard'],
+        ['To keep the subscription, close the order. This command needs STRIPE_SECRET_KEY', 'close-order'],
       ],
     }
 
   // After an acknowledgment, a job or the customer could still pay the order.
   return {
-    summary: 'No caller saw the payment fail, and no process has onFailed.',
+    summary: 'No caller saw the payment fail, and no process has an onFailed callback.',
     choices: [
-      [`If it is no longer owed, or you will bill it in another way, ${CLOSE}`, 'close-order'],
+      [
+        'If it is no longer owed, or you will bill it in another way, close the order. This command needs STRIPE_SECRET_KEY',
+        'close-order',
+      ],
       ['Otherwise, ask the customer to pay the same order again'],
     ],
   }
@@ -123,5 +149,9 @@ export const FAILED_REFUND: Advice = {
 export const DUE_CALLBACK: Advice = {
   summary: 'A callback, such as onPaid, has not succeeded yet.',
   warning: 'Do not do its work yourself, because it runs again.',
-  choices: [[`If it stays due, ${FIX_AND_RESUME}`]],
+  choices: [
+    [
+      'If it stays due, fix any error that onError reports, and run payments.start() or payments.resume() in your backend',
+    ],
+  ],
 }

@@ -6,13 +6,14 @@ import { describeUrlCheck } from './wrong-url.ts'
 
 /** What to do before the write is sent again, by the reason for which it waits. */
 const FIXES: Readonly<Record<string, string>> = {
-  unauthorized: 'fix or renew the API key in credentials, and check its permissions',
-  'no-credentials': 'fix the credentials option, which has returned none',
-  'other-login': 'supply the credentials of its scope',
-  misrouted: 'check that the API is deployed at baseUrl. The path is appended, so look for a doubled /v1',
-  'not-sent': 'check the scheme, host and port of baseUrl, and that the server is running',
-  'no-clear-reply': "fix the failure that the server's logs show",
-  'rate-limited': "wait for the server's rate limit (Retry-After), and lower concurrency if it keeps coming back",
+  unauthorized: 'Fix or renew the API key in credentials, and check its permissions.',
+  'no-credentials': 'Fix the credentials option, which has returned no credentials.',
+  'other-login': 'Supply the credentials for the scope of this write.',
+  misrouted: 'Check that the API is deployed at baseUrl. The path is appended to that URL, so look for a doubled /v1.',
+  'not-sent': 'Check the scheme, host and port of baseUrl, and that the server is running.',
+  'no-clear-reply': "Fix the failure that the server's logs show.",
+  'rate-limited':
+    "Wait until the server's rate limit ends (Retry-After). If you keep reaching the limit, lower concurrency.",
 }
 
 /** Sending it again would only get the same rejection, and the customer's next card waits for this result. */
@@ -27,20 +28,24 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
   if (reason === 'refused-unproven') return UNPROVEN_REJECTION
 
   const owedCheck = describeOwedCheck(entry)
-  const otherwise = entry.state === 'pending' || owedCheck ? 'Otherwise,' : 'Then'
-  const fix = FIXES[reason] ?? 'check that a process runs start() or resume()'
+  const opening =
+    entry.state === 'pending' || owedCheck ? 'Otherwise, deliver it as follows.' : 'Then deliver it as follows.'
+  const fix = FIXES[reason] ?? 'Check that a process runs start() or resume().'
   const send: Choice = isSdkWrite(entry)
-    ? [
-        `${otherwise} ${fix}. Only your application sends SDK requests, so repeat the call with the same idempotency key`,
-      ]
-    : [`${otherwise} ${fix}. To send the queue now`, 'resume']
+    ? [`${opening} ${fix} Only your application sends SDK requests, so repeat the call with the same idempotency key`]
+    : [`${opening} ${fix} To send the queue now`, 'resume']
 
   // Unlike the three calls, a repeated SDK call sends a write that was stopped.
-  const ifNotOwed = `If it is no longer owed${isSdkWrite(entry) ? ', and no job will repeat its call' : ''}`
+  const ifNotOwed = isSdkWrite(entry)
+    ? 'If it is no longer owed, and no job will repeat its call'
+    : 'If it is no longer owed'
+  const ifNotOwedOrBilled = isSdkWrite(entry)
+    ? 'If it is no longer owed, no job will repeat its call, and either you have undone it, or it had no effect and never will'
+    : 'If it is no longer owed, and either you have undone it, or it had no effect and never will'
 
   if (entry.state === 'pending') {
     const wrongPath =
-      'If the path in your dialect was wrong, correct it, run this, and repeat the call with reopen: true'
+      'If the path in your dialect was wrong, correct it, and run the command below. Then repeat the call with reopen: true'
     return {
       summary: 'It is still queued, and has had no effect.',
       warning: 'Cancel what is no longer owed before you fix the cause, because start() then sends it.',
@@ -51,17 +56,12 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
 
   // `cancel` refuses a write that may have worked, and `evidence` one whose last attempt may still be running.
   const stop =
-    'If it is not, stop your workers before you fix the cause, or they send it. Wait two minutes, look it up at the billing API, and undo any effect there. Start the workers again after this step.'
+    'If it is not owed, stop your workers before you fix the cause, so that they do not send it. Wait two minutes, look it up at the billing API, and undo any effect there. Start the workers again after this step.'
   return {
-    summary: 'It may have taken effect, and is retried with the same key until its key window ends.',
+    summary:
+      'It may have taken effect, and is retried with the same key until its key window (the time limit for safe retries) ends.',
     warning: DO_NOT_CHARGE,
     checks: [owedCheck, owedCheck !== false && stop, CHECK_QUEUE, describeUrlCheck(entry)],
-    choices: [
-      owedCheck !== false && [
-        `${ifNotOwed}, and you have undone it, or it had no effect and never will`,
-        'not-applied',
-      ],
-      send,
-    ],
+    choices: [owedCheck !== false && [ifNotOwedOrBilled, 'not-applied'], send],
   }
 }

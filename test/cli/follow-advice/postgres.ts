@@ -57,7 +57,7 @@ export const GRANT_ROWS = defineRows(openPackShop, [
   {
     name: 'a price is not listed',
     cause: (app) => (app.deploy({}), app.buy()),
-    steps: [{ alert: 'callback-due', choose: /^Otherwise, list it/, before: (app) => app.deploy({ pack: 1 }) }],
+    steps: [{ alert: 'callback-due', choose: /^Otherwise, add the price/, before: (app) => app.deploy({ pack: 1 }) }],
     billed: 1,
   },
   {

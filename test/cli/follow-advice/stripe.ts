@@ -143,7 +143,7 @@ export const STRIPE_ROWS = defineRows(openBackend, [
   {
     name: 'a subscription is kept',
     cause: failFirstDebit,
-    steps: [{ alert: 'payment-failed', choose: /^To keep it/ }],
+    steps: [{ alert: 'payment-failed', choose: /^To keep the subscription/ }],
     billed: 0,
   },
   {
@@ -152,7 +152,7 @@ export const STRIPE_ROWS = defineRows(openBackend, [
     steps: [
       {
         alert: 'payment-failed',
-        choose: /^To let the customer sign up again, cancel it/,
+        choose: /^To let the customer sign up again, cancel the subscription/,
         before: (app) => app.stripe.cancelSubscription(getSubscription(app)),
         after: async (app) => app.stripe.paySession(await app.openSession('plan'), VISA),
       },
