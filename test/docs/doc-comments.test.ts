@@ -1,6 +1,7 @@
 /** Runs the `@example`s in which a mistake costs money. readme.test.ts compiles all of them. */
 import * as billonce from 'billonce'
-import type { BillingClient, Dialect } from 'billonce'
+import type { BillingClient } from 'billonce'
+import type { Dialect } from 'billonce/extend'
 import * as checkout from 'billonce/checkout'
 import { resumeOnSync } from 'billonce/service-worker'
 import { createFakeApi, status, wrongReceipt } from 'billonce/testing'
