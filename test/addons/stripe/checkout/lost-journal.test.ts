@@ -2,7 +2,18 @@
 import { describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
-import { DAY_MS, DEBIT, ID, MINUTE_MS, postCharge, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import {
+  DAY_MS,
+  DEBIT,
+  ID,
+  MINUTE_MS,
+  postCharge,
+  runDyingJob,
+  runJob,
+  saveCard,
+  THREE_D_SECURE,
+  VISA,
+} from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { addTraffic, postToStripe } from '../simulation/traffic.ts'
 import { EXPIRE_SWITCHES, HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
@@ -205,3 +216,28 @@ describe("a duplicate Checkout Session with the order's metadata", () => {
     expect(entries.some(({ contradiction }) => contradiction)).toBe(true)
   })
 })
+
+// The second row is a limit in stripe-limits.md.
+test.each([
+  [true, 1],
+  [false, 2],
+])(
+  'a backup lacks a crashed create and the session after it (restore: %s, charges: %i)',
+  async (callsRestore, charges) => {
+    const shop = new HostedShop()
+    const since = new Date()
+    shop.shop.orders.set(ID, { amount: 5000, currency: 'eur', customer: 'cus_1', createdAt: since })
+    const card = saveCard(shop.shop, VISA)
+    const backup = await backUp(shop.journal)
+    await runDyingJob(shop.shop, card, 'after create')
+    await advanceTime(5 * MINUTE_MS)
+    const url = await shop.open({ createdAt: since })
+
+    shop.replaceJournal(await restore(backup))
+    if (callsRestore) await settled(shop.payments.restore({ since }))
+    await runJob(shop.shop, card)
+    shop.stripe.paySession(url)
+
+    expect(shop.stripe.ledger.charges).toHaveLength(charges)
+  },
+)

@@ -380,9 +380,9 @@ async function replaceJournal(world: World, backup: World['backup']): Promise<vo
   world.trace.losses.push({ fromTick: backup?.tick ?? 0, tick })
   await advanceTime(world.pick([1000, 90_000, 90_000, 1.05 * DAY_MS]))
   // Remembered, because the next journal no longer shows it.
-  const isUnstored = await hasUnstoredFirstKey(world)
-  world.trace.hadUnstoredFirstKey ||= isUnstored
-  const isForgotten = backup !== undefined && world.random() < 0.5 && !isUnstored
+  const isUsable = await hasUsableFirstKey(world)
+  world.trace.hadUsableFirstKey ||= isUsable
+  const isForgotten = backup !== undefined && world.random() < 0.5 && !isUsable
   world.journal = backup ? await restore(backup) : createJournal()
   world.trace.hasForgottenRestore ||= isForgotten
   if (backup && !isForgotten) await restoreUntilComplete(world)
@@ -402,16 +402,21 @@ async function restoreUntilComplete(world: World): Promise<void> {
 
 /**
  * Limit: if Stripe has not stored the first create of an order that is under a day old, a restored journal creates an
- * intent under that key without noticing the later ones. Only `restore({ since })` prevents that.
+ * intent under that key without noticing the later ones. Likewise, it gets an unused intent replayed whose ID was lost
+ * in a crash, and misses the session that has followed. Only `restore({ since })` prevents that.
  */
-async function hasUnstoredFirstKey({ journal, stripe, setup, startMs, trace }: World): Promise<boolean> {
+async function hasUsableFirstKey({ journal, stripe, setup, startMs, trace }: World): Promise<boolean> {
   if (!setup.hasCreatedAt || Date.now() - startMs > KEY_WINDOW_MS) return false
-  if (trace.hadUnstoredFirstKey) return true
+  if (trace.hadUsableFirstKey) return true
   const revisions = await journal.history({ scope: SCOPE, kind: 'stripe-payment', operationId: ORDER_ID })
   const own = revisions.filter(({ fingerprint }) => 'amount' in fingerprint || 'checkout' in fingerprint)
   const [first, second] = own.toSorted((a, b) => a.revision - b.revision)
   const isStored = stripe.ledger.requests.some(
     ({ key, did }) => key === first?.key && ['executed', 'failed'].includes(did),
   )
-  return second !== undefined && !isStored
+  if (!first || !second) return false
+
+  const isReplacedBySession = 'amount' in first.fingerprint && 'checkout' in second.fingerprint
+  const isFirstIntentUnused = trace.events.filter(({ intent }) => intent === trace.events[0]?.intent).length === 1
+  return !isStored || (isReplacedBySession && isFirstIntentUnused)
 }

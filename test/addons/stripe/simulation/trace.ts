@@ -86,8 +86,8 @@ export class Trace {
   readonly losses: Loss[] = []
   /** Whether a backup has replaced the journal, and the shop has not called `restore`. */
   hasForgottenRestore = false
-  /** Whether a journal that has been replaced went past a first key that Stripe never stored. */
-  hadUnstoredFirstKey = false
+  /** Whether a journal that has been replaced went past a first key that can still take a payment. */
+  hadUsableFirstKey = false
   /** Whether the shop's old code has begun a debit, which counts as an abandoned try. */
   hasOldDebit = false
   /** When the first session of a subscription was requested. */
