@@ -159,8 +159,8 @@ test('editors show a method’s doc comment on hover', { tags: 'long' }, () => {
   const saidOf = (call: string): string =>
     ts.displayPartsToString(service.getQuickInfoAtPosition(path, PAY.indexOf(`.${call}(`) + 1)?.documentation)
 
-  expect(saidOf('charge')).toContain('Charges once, however often it is called with the same `operationId`.')
+  expect(saidOf('charge')).toContain('Charges a customer.')
   // `background: true` selects another overload.
-  expect(saidOf('recordUsage')).toContain('Records usage of a meter once')
-  expect(saidOf('consumeCredits')).toContain('Takes credits from an account once')
+  expect(saidOf('recordUsage')).toContain('Reports metered usage.')
+  expect(saidOf('consumeCredits')).toContain('Spends prepaid credits.')
 })
