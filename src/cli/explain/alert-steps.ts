@@ -75,5 +75,5 @@ function buildStep(name: string, group: Alert[], advice: Advice, others: readonl
 function describeKeys(alerts: readonly Alert[]): string {
   const keys = alerts.slice(0, MAX_LISTED_KEYS).flatMap((alert) => ('key' in alert ? shortenKey(alert.key) : []))
   const rest = alerts.length > keys.length ? ' and more. For any entry, billonce show prints its step.' : ''
-  return `This is for the ${keys.length === 1 ? 'key' : 'keys'} ${keys.join(', ')}${rest}`
+  return `This step is for the ${keys.length === 1 ? 'key' : 'keys'} ${keys.join(', ')}${rest}`
 }

@@ -3,7 +3,15 @@ import { isCheckoutTry, isNeverSent } from 'billonce/admin'
 import type { RetryObstacle } from 'billonce/admin'
 import type { JournalEntry, UnknownReason } from 'billonce/extend'
 import type { Advice, Choice } from './advice.ts'
-import { CHECK_QUEUE, describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
+import {
+  CHECK_QUEUE,
+  CORRECT_DIFFERENCE,
+  describeOwedCheck,
+  DO_NOT_CHARGE,
+  isSdkWrite,
+  LOOK_UP,
+  RECORD_RESULT,
+} from './write.ts'
 import { describeUrlCheck } from './wrong-url.ts'
 
 const NOT_SENT_ELSEWHERE = 'Check that no other device or lost journal has sent the same operation ID.'
@@ -55,7 +63,10 @@ export function adviseOnStopped(entry: JournalEntry, obstacles: readonly RetryOb
       ...checks,
     ],
     choices: [
-      needsLookUp && ['If it took effect, run this twice. The second run overrules the error', 'applied'],
+      needsLookUp && [
+        'If it took effect, run this twice. The first run only marks the entry as contradicted, and the second overrules the error',
+        'applied',
+      ],
       toNotOwed(entry),
       ...choices,
     ],
@@ -87,7 +98,7 @@ function adviseOnDoubt(reason: UnknownReason): Advice {
 const BY_DOUBT: Readonly<Partial<Record<UnknownReason, Advice>>> = {
   'receipt-differs': {
     summary: 'The response was not understood, reports a failure, or differs from the request.',
-    checks: ['Read the cause in billonce show.', `${LOOK_UP} Correct a wrong effect there.`],
+    checks: ['Read the cause, which billonce show prints with the entry.', LOOK_UP, CORRECT_DIFFERENCE],
   },
   'key-conflict': {
     summary: 'The server has seen this key with other parameters.',
