@@ -20,6 +20,11 @@ function createPost(path: string, key: string, body: object): Request {
 describe('stripePayments', () => {
   virtualTime()
 
+  interface Shop {
+    closeInOwnData(): void
+    cancel(): Promise<string>
+  }
+
   /** What the example leaves to the application. */
   const GIVEN = `
     import { postgresJournal } from 'billonce/postgres'
@@ -31,13 +36,18 @@ describe('stripePayments', () => {
     const pool = new Pool()
     const secretKey = process.env.STRIPE_SECRET_KEY
     const createdAt = new Date()
-    const findOrder = () => ({ amount: 5000, currency: 'eur', createdAt })
+    let isOpen = true
+    const findOrder = () => (isOpen ? { amount: 5000, currency: 'eur', createdAt } : undefined)
+
+    export const closeInOwnData = () => (isOpen = false)
+    export const cancel = () => payments.cancel('order-991')
   `
 
-  test('fulfills an order whose webhook is lost, and whose customer never returns from 3-D Secure', async () => {
+  /** Starts a payment whose webhook is lost, and whose customer never returns from 3-D Secure. */
+  async function startChallenge() {
     const fake = createStripe()
     const code = GIVEN + examplesOf(textOf('src/addons/stripe/stripe.ts'))[0]!.code
-    const shop = await Guide.start({ database: await newDatabase(), fake, page: 'docs/stripe.md', code })
+    const shop = await Guide.start<Shop>({ database: await newDatabase(), fake, page: 'docs/stripe.md', code })
     await shop.query("INSERT INTO orders VALUES ('order-991', 'anna', 5000)")
     const paymentMethod = fake.token('pm_card_threeDSecure2Required')
     const charge = { operationId: 'order-991', amount: 5000, currency: 'eur', paymentMethod }
@@ -46,12 +56,42 @@ describe('stripePayments', () => {
     const [challengeUrl = ''] = /https:[^"]+/.exec(await response.text()) ?? []
     expect(await shop.query('SELECT paid FROM orders')).toEqual([{ paid: null }])
 
-    fake.answerCheck(challengeUrl, 'yes')
-    await shop.advanceTime(HOUR_MS)
+    const authenticate = async (): Promise<void> => {
+      fake.answerCheck(challengeUrl, 'yes')
+      await shop.advanceTime(HOUR_MS)
+    }
+    return { fake, shop, authenticate }
+  }
+
+  test('fulfills an order whose webhook is lost, and whose customer never returns from 3-D Secure', async () => {
+    const { fake, shop, authenticate } = await startChallenge()
+
+    await authenticate()
 
     expect(fake.ledger.charges).toMatchObject([{ amount: 5000 }])
     expect(await shop.query('SELECT paid FROM orders')).toEqual([{ paid: 5000 }])
     expect(shop.errors).toEqual([])
+  })
+
+  test("runs onPaid for an order that was closed only in the shop's own data", async () => {
+    const { fake, shop, authenticate } = await startChallenge()
+
+    shop.exports.closeInOwnData()
+    await authenticate()
+
+    expect(fake.ledger.charges).toHaveLength(1)
+    expect(await shop.query('SELECT paid FROM orders')).toEqual([{ paid: 5000 }])
+  })
+
+  test('charges nothing after payments.cancel', async () => {
+    const { fake, shop, authenticate } = await startChallenge()
+
+    expect(await shop.run(shop.exports.cancel())).toBe('canceled')
+    shop.exports.closeInOwnData()
+    await authenticate()
+
+    expect(fake.ledger.charges).toHaveLength(0)
+    expect(await shop.query('SELECT paid FROM orders')).toEqual([{ paid: null }])
   })
 })
 
