@@ -13,8 +13,9 @@ import { getDecimals, parseDecimalString, toDecimalString } from './units.ts'
 /** The options of {@link mollie}. */
 export interface MollieOptions extends ProviderOptions {
   /**
-   * Returns the URL of your `checkoutWebhook`. The event has only the payment's ID, so add the order's as `?order=`, which
-   * saves a request.
+   * Returns the URL of your `checkoutWebhook`. The event has only the payment's ID, so add the order's ID as
+   * `?order=`. Without it, the webhook has to fetch the payment to find its order, and responds with 503 to a second
+   * event within ten seconds, so that Mollie sends it again later.
    * @default no webhook
    */
   readonly webhookUrl?: ((orderId: string) => string) | undefined
