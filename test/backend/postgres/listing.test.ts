@@ -127,11 +127,12 @@ test('finds every kind of alert among the other entries', async () => {
   ])
 })
 
-test.each(Object.entries(READS))('reads few pages of the table for %s', async (name, read) => {
+/** Counts the pages of the entries' table and its indexes that the statements of `read` touch. */
+async function countPages(read: () => Promise<unknown>): Promise<number> {
   const sent: { text: string; values: unknown[] | undefined }[] = []
   const { prototype } = pg.Client
   const spy = vi.spyOn(prototype, 'query')
-  await read(journal)
+  await read()
   for (const [first, values] of spy.mock.calls as unknown as [
     string | { text: string; values?: unknown[] },
     unknown[]?,
@@ -147,6 +148,12 @@ test.each(Object.entries(READS))('reads few pages of the table for %s', async (n
     const { Plan: plan } = rows[0]['QUERY PLAN'][0] as { Plan: Record<string, number> }
     pages += plan['Shared Hit Blocks']! + plan['Shared Read Blocks']!
   }
+  return pages
+}
+
+test.each(Object.entries(READS))('reads few pages of the table for %s', async (name, read) => {
+  const pages = await countPages(() => read(journal))
+
   // The table has about 2,000 pages. Counting reads the 400 that have open entries.
   expect(pages).toBeGreaterThan(0)
   expect(pages).toBeLessThan(name === 'the counts' ? 700 : 200)
@@ -209,22 +216,19 @@ test('acknowledging a rejection removes its entry from the list of flagged entri
   expect(await listFlagged()).toEqual([])
 })
 
-test(
-  'list, show and alerts take under a second with a million entries',
-  { tags: ['long'], timeout: 900_000 },
-  async ({ annotate }) => {
-    await pool.query(`DROP INDEX ${INDEXES}`)
+test('list, show and alerts read few pages with a million entries', { tags: ['long'], timeout: 900_000 }, async () => {
+  await pool.query(`DROP INDEX ${INDEXES}`)
+  await addCopies(COPIES + 1, 1_000_000)
+  await pool.query(postgresJournalSql())
 
-    await addCopies(COPIES + 1, 1_000_000)
-    await pool.query(postgresJournalSql())
-    const tookMs: Record<string, number> = {}
-    for (const command of ['list', 'show order-991', `show ${key.slice(0, 8)}`, 'alerts']) {
-      const startedAtMs = performance.now()
+  for (const command of ['list', 'show order-991', `show ${key.slice(0, 8)}`, 'alerts']) {
+    const pages = await countPages(async () => {
       const { stdout } = await billonce([...command.split(' '), '--journal', server.url])
-      tookMs[command] = Math.round(performance.now() - startedAtMs)
       expect(stdout).toMatch(/charge/)
-    }
-    await annotate(JSON.stringify(tookMs))
-    expect(Math.max(...Object.values(tookMs))).toBeLessThan(1000)
-  },
-)
+    })
+
+    // The table has about 250,000 pages. To print the total, `list` counts an index of about 5,000.
+    expect(pages, command).toBeGreaterThan(0)
+    expect(pages, command).toBeLessThan(command === 'list' ? 7000 : 1000)
+  }
+})
