@@ -15,7 +15,7 @@ export interface MollieOptions extends ProviderOptions {
   /**
    * Returns the URL of your `checkoutWebhook`. The event has only the payment's ID, so add the order's ID as
    * `?order=`. Without it, the webhook has to fetch the payment to find its order, and responds with 503 to a second
-   * event within ten seconds, so that Mollie sends it again later.
+   * event for that payment within ten seconds, so that Mollie sends it again later.
    * @default no webhook
    */
   readonly webhookUrl?: ((orderId: string) => string) | undefined
