@@ -3,8 +3,10 @@ import { compileFunction } from 'node:vm'
 import { createBillingClient, memoryJournal } from 'billonce'
 import { buildbase } from 'billonce/buildbase'
 import { meter } from 'billonce/meter'
-import { createFakeApi } from 'billonce/testing'
-import { expect, onTestFinished, test } from 'vitest'
+import { createFakeApi, status } from 'billonce/testing'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { MINUTE_MS } from '../../src/core/model/time.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 
@@ -50,4 +52,30 @@ test('at BuildBase, the counter throws unless `dated` is left out', async () => 
   await counter.flush()
   await billing.resume()
   expect(sent).toMatchObject([{ quantity: 1 }])
+})
+
+describe("a counter's script whose sum is left waiting (rule 3)", () => {
+  virtualTime()
+
+  test.for([
+    ['bills it once with a later resume()', false, 1],
+    ['bills it twice if its add() calls are rerun', true, 2],
+  ] as const)('%s', async ([, addsAgain, effects]) => {
+    const { fetch, ledger } = createFakeApi({ faults: [status(503, { times: 1 })] })
+    const journal = memoryJournal()
+    async function runScript(adds: boolean) {
+      const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop/test', journal, fetch })
+      if (adds) await runBlock(PAGE, 'meter(billing', { billing, meter }, 'await counter.flush()')
+      const summary = await billing.resume()
+      await billing.close()
+      return summary
+    }
+
+    expect(await settled(runScript(true))).toMatchObject({ waiting: 1 })
+    expect(ledger.effects).toHaveLength(0)
+
+    await advanceTime(10 * MINUTE_MS)
+    expect(await settled(runScript(addsAgain))).toMatchObject({ waiting: 0 })
+    expect(ledger.effects).toHaveLength(effects)
+  })
 })
