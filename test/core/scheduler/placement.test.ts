@@ -6,7 +6,8 @@ import { after, began, named, replied } from '../model/fixtures.ts'
 
 const failedOnce = after(named(), began, replied(1, 'unclear'))
 const failedTwice = after(failedOnce, began, replied(2, 'unclear'))
-const blocked = { hasSent: false, isBlocked: true }
+const unsent = { hasSent: false, retryAtMs: undefined }
+const blocked = { ...unsent, isBlocked: true }
 const leased = { ...blocked, entry: after(named(), began) }
 const pending = { entry: named() }
 
@@ -29,6 +30,7 @@ const FACTS: TurnFacts = {
 
 test.each<[string, Placement['kind'], Partial<DeliveryResult>, Partial<TurnFacts>]>([
   ['a failed attempt', 'later', {}, {}],
+  ['the failure of a request that was already in flight', 'later', { hasSent: false }, {}],
   ['a failure that a call would not retry', 'waiting', { retryAtMs: undefined }, {}],
   ['the last attempt', 'waiting', {}, { sent: 3 }],
   ['the last round', 'waiting', {}, { round: 'rest' }],
@@ -36,7 +38,7 @@ test.each<[string, Placement['kind'], Partial<DeliveryResult>, Partial<TurnFacts
   ['the same failure after five attempts', 'later', { entry: failedTwice }, { earlierAttempts: 5 }],
   ['the same failure after six attempts', 'waiting', { entry: failedTwice }, { earlierAttempts: 6 }],
   ['a new failure after six attempts', 'later', {}, { earlierAttempts: 6 }],
-  ['missing credentials', 'waiting', { hasSent: false, lacksCredentials: true }, {}],
+  ['missing credentials', 'waiting', { ...unsent, lacksCredentials: true }, {}],
   ['an entry that is not due', 'later', blocked, { isJournalShared: true }],
   ['the lease of another tab', 'later', leased, {}],
   ['the lease of another worker', 'waiting', leased, { isJournalShared: true }],

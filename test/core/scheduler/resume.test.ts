@@ -256,3 +256,22 @@ test('shares one delivery with a concurrent call', async () => {
   expect(summary.succeeded).toBe(1)
   expect(fakeApi.ledger.requests).toHaveLength(2)
 })
+
+test.each([500, 503, 409])('retries a background write whose request in flight gets a %i', async (code) => {
+  const { anotherClient, fakeApi } = setUp({ fakeApi: { faults: [status(code, { request: 1 })] } })
+  const billing = anotherClient({
+    async fetch(url, init) {
+      const response = await fakeApi.fetch(url, init)
+      await new Promise((resolve) => setTimeout(resolve, 5000))
+      return response
+    },
+  })
+  await settled(billing.charge(coffee, { ...order, background: true }))
+  await advanceTime(4000)
+  expect(fakeApi.ledger.requests).toHaveLength(1)
+
+  const summary = await settled(billing.resume())
+
+  expect(summary).toMatchObject({ succeeded: 1, waiting: 0 })
+  expect(fakeApi.ledger.effects).toHaveLength(1)
+})

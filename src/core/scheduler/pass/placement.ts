@@ -46,7 +46,9 @@ export function decidePlacement(result: DeliveryResult, facts: TurnFacts): Place
 function isWorthRetrying({ entry, hasSent, isBlocked, retryAtMs }: DeliveryResult, facts: TurnFacts): boolean {
   // Workers that share a journal divide its entries, and do not wait for each other.
   const isOfOtherWorker = facts.isJournalShared && entry.claim !== null
-  if (!hasSent) return isBlocked === true && !isOfOtherWorker
+  // A pass that joins a request in flight, as right after a `background` call, has sent nothing but gets its failure.
+  const wasAttempted = hasSent || retryAtMs !== undefined
+  if (!wasAttempted) return isBlocked === true && !isOfOtherWorker
 
   // An entry that keeps failing in the same way, through a call and an earlier pass, gets one attempt a pass.
   const keepsFailing =
