@@ -1,6 +1,20 @@
 /** Reads the error in a response, and detects whether it is about the idempotency key or a duplicate write. */
 import { isJsonObject } from '../model/json.ts'
-import type { JsonObject } from '../model/json.ts'
+import type { JsonObject, JsonValue } from '../model/json.ts'
+import { parseReceived } from '../model/parse-json.ts'
+import {
+  classifyKeyError,
+  classifyMessages,
+  isAlreadyExistsError,
+  MENTIONS_PAYMENT_OR_FIELD,
+  MENTIONS_WRITE,
+  mentionsDuplicate,
+  normalizeLastSegment,
+  normalizePhrase,
+  REQUEST_IN_PROGRESS,
+  WRITE_EXISTS,
+} from './error-wording.ts'
+import type { KeyHint } from './error-wording.ts'
 import { findCodes, findMessages } from './framework-errors.ts'
 import { getMediaType, readJsonBody } from './json-body.ts'
 import type { ResponseText } from './json-body.ts'
@@ -58,7 +72,7 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
     status === 409
       ? codes.map((code) => classifyKeyError(code, status)).find(Boolean)
       : (phrases.map((phrase) => classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)).find(Boolean) ??
-        (phrases.some((phrase) => /request\w{0,40}_in_?progress/.test(phrase)) ? 'in-progress' : undefined))
+        (phrases.some((phrase) => REQUEST_IN_PROGRESS.test(phrase)) ? 'in-progress' : undefined))
   if (aboutKey || duplicates.length === 0) return { ...error, about: aboutKey }
 
   // A validator says "already exists" about any unique field. So trust only a top-level code, and only if the body
@@ -68,7 +82,7 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
     findCodes({ ...json, detail: null }).some(
       (code) => !/\s/.test(code) && isAlreadyExistsError(normalizePhrase(code)),
     ) &&
-    duplicates.every((phrase) => isAlreadyExistsError(phrase) && !/charge|payment|_with_/.test(phrase))
+    duplicates.every((phrase) => isAlreadyExistsError(phrase) && !MENTIONS_PAYMENT_OR_FIELD.test(phrase))
   return { ...error, about: isProven ? 'existing' : 'maybe-existing' }
 }
 
@@ -88,6 +102,32 @@ export function confirmsWrite({ message = '', reply }: ReceivedError, key: strin
         .match(/[\w-]+/g) ?? []
     return words.includes('KEY') && WRITE_EXISTS.test(words.join('_'))
   })
+}
+
+/** The statuses with which billing APIs report that a key is in use, or that the write already exists. */
+export const KEY_ERROR_STATUSES: readonly number[] = [400, 409, 422]
+
+/** What a 4xx says about an earlier request with this key, whatever the shape of its body. */
+export function readKeyHint({ status, body }: ResponseText, key: string): KeyHint | undefined {
+  if (!KEY_ERROR_STATUSES.includes(status)) return undefined
+
+  const json = parseReceived(body)
+  if (json !== undefined) return classifyMessages(findErrorStrings(json), status, key)
+
+  // Plain text or HTML is retried anyway. Skip its stack trace, which may name an idempotency middleware.
+  const lines = body.split(/[<>\n]/).filter((line) => /key|dupli/i.test(line) && !/:\d/.test(line))
+  const hint = classifyMessages(lines, status, key)
+  return hint === 'mismatch' || status === 409 ? hint : undefined
+}
+
+/** Skips other fields, because they may hold a stack trace or a copy of the request. */
+function findErrorStrings(value: JsonValue | undefined): string[] {
+  if (typeof value === 'string') return [value]
+  if (Array.isArray(value)) return value.flatMap(findErrorStrings)
+
+  return Object.entries(isJsonObject(value) ? value : {}).flatMap(([name, item]) =>
+    /error|code|message|msg|detail|title|reason|idempoten/i.test(name) ? findErrorStrings(item) : [],
+  )
 }
 
 function toReceivedError(
@@ -113,78 +153,4 @@ function toReceivedError(
           : undefined),
     reply,
   }
-}
-
-/**
- * Detects from an error code or a problem `type` URL whether the key was used with other parameters
- * (`idempotency_key_reused`, `https://…/idempotency-key-mismatch`) or is still in use (`idempotency_key_in_use`). The
- * URL's host is ignored, and only its last segment decides between the two.
- */
-function classifyKeyError(code: string, status: number): 'mismatch' | 'in-progress' | undefined {
-  const words = normalizeLastSegment(code)
-  if (/(^|_)(parameters?|request|payload|body)_mismatch(_|$)/.test(words)) return 'mismatch'
-  if (words.includes('idempoten')) {
-    if (/reuse|mismatch|different|already_?used|used_?with|idempotency_error/.test(words)) return 'mismatch'
-    if (/in_?use|in_?progress|in_?flight|concurrent|processing|outstanding/.test(words)) return 'in-progress'
-    // In a 409, "conflict" may mean "other parameters" or "still in progress". Do not report a mismatch then, because
-    // retrying with the same key is safe in both cases.
-    if (status !== 409 && words.includes('conflict')) return 'mismatch'
-  }
-  // The IETF Idempotency-Key draft uses 422 only for a key that was reused with other parameters, so a 422 that
-  // mentions the key counts as a mismatch. The exception is a missing or malformed key, which is an ordinary rejection.
-  const isOfKey =
-    normalizePhrase(stripOrigin(code)).includes('idempoten') &&
-    !/missing|required|invalid|malformed|too_?long|length/.test(words)
-  return status === 422 && isOfKey ? 'mismatch' : undefined
-}
-
-/** Nouns that refer to the write itself. "Customer already exists" does not mean that the write was applied. */
-const WRITE_NOUNS =
-  '(charge|entity|entry|event|identifier|item|object|operation|payment|record|resource|transaction|usage|value)'
-const EXISTS_VERBS = '(exists?|ingested|processed|received|recorded)'
-const ALREADY_EXISTS = new RegExp(
-  `(^|${WRITE_NOUNS}(_?id)?(_with_[a-z_]{1,60}|_was)?_?)already_?${EXISTS_VERBS}` +
-    `|^duplicated?(_?(meter_?|usage_?)?${WRITE_NOUNS}(_?id)?_?)?$`,
-)
-const MENTIONS_DUPLICATE = new RegExp(`already_?(been_)?${EXISTS_VERBS}|^duplicated?(_?$|_?(meter_?)?${WRITE_NOUNS})`)
-const MENTIONS_WRITE = new RegExp(`${WRITE_NOUNS}|key|_id_`)
-
-const KEY_CLAUSE = '((_(with|for|under|the|this|event|transaction|idempotency|id|identifier|key))*_KEY)?'
-/**
- * A whole message whose subject is the write. A payment is that subject only if the key follows it: to a usage event,
- * "payment already received" is about the invoice.
- */
-const WRITE_EXISTS = new RegExp(
-  `^(?!.*(charge|payment)_(has_|was_)?already)((an?|the|this)_)?(meter_|usage_)?${WRITE_NOUNS}${KEY_CLAUSE}` +
-    `_(has_|was_)?already_(been_)?${EXISTS_VERBS}${KEY_CLAUSE}$`,
-)
-
-/** Whether a phrase says that anything already exists. In a 409, a request or key that exists is still in progress. */
-function mentionsDuplicate(phrase: string, status: number): boolean {
-  return (
-    MENTIONS_DUPLICATE.test(phrase) &&
-    !(status === 409 && /idempoten|request|progress|processing|flight|running|retry|again/.test(phrase))
-  )
-}
-
-/**
- * Whether a code or a message says that the write exists: `resource_already_exists`, `ALREADY_EXISTS`,
- * `duplicate_event`, "An event already exists with identifier …". Errors about an idempotency key do not count: the
- * first request may still be running.
- */
-function isAlreadyExistsError(words: string): boolean {
-  return !words.includes('idempoten') && ALREADY_EXISTS.test(words)
-}
-
-function stripOrigin(code: string): string {
-  return code.replace(/^[a-z][a-z\d+.-]*:\/\/[^/]*/i, '')
-}
-
-function normalizeLastSegment(code: string): string {
-  const parts = stripOrigin(code).split(/[/#]/)
-  return normalizePhrase(parts.findLast((part) => part !== '') ?? '')
-}
-
-function normalizePhrase(text: string): string {
-  return text.toLowerCase().replaceAll(/[^a-z]+/g, '_')
 }

@@ -29,8 +29,11 @@ import type { EntryEvent } from './entry-event.ts'
 import { parseId } from './parse-json.ts'
 import { isClientError } from './reply.ts'
 import type { ResponseFacts } from './reply.ts'
-import { DAY_MS } from './time.ts'
+import { DAY_MS, HOUR_MS } from './time.ts'
 import type { Receipt, Rejection, Verdict } from './verdict.ts'
+
+/** Longer than any finite key retention of the built-in usage dialects, so that their retries do not end early. */
+const MAX_FAILING_MS = 35 * DAY_MS
 
 export function applyVerdict(
   entry: JournalEntry,
@@ -53,8 +56,11 @@ export function applyVerdict(
       // The response is about the second copy of the request, and the first copy may have succeeded.
       return stopIfKeyless(setReason(recordEnd(verdict.reason, 'not-accepted-unproven'), verdict.reason))
     }
-    case 'busy':
-      return stopIfKeyless(setReason(recordEnd(), 'busy'))
+    case 'busy': {
+      const noted = stopIfKeyless(setReason(recordEnd(), 'busy'))
+      const isUsedElsewhere = verdict.isKeyUsed && !isInDoubt(entry, event.attempt)
+      return isUsedElsewhere ? shortenWindow(noted, nowMs) : noted
+    }
     case 'unclear': {
       const noted = recordEnd(verdict.why, event.isUnsent ? 'not-sent' : undefined)
       return noted.state === 'pending'
@@ -83,12 +89,23 @@ export function applyVerdict(
 }
 
 /**
+ * Leaves an hour of the key window, in case the other request is still running. Another journal has sent the key at an
+ * unknown time, so the server may forget it long before our window ends, and the next retry would bill again.
+ */
+function shortenWindow(entry: JournalEntry, nowMs: number): JournalEntry {
+  const { lengthMs } = entry.window
+  if (!isDeliverable(entry) || lengthMs >= MAX_FAILING_MS) return entry
+
+  // Move the start, because the next revision inherits the length.
+  const startAtMs = Math.min(entry.window.startAtMs ?? nowMs, nowMs + HOUR_MS - lengthMs)
+  return { ...entry, window: { ...entry.window, startAtMs } }
+}
+
+/**
  * Whether to stop retrying although the key is still valid. Some servers keep keys forever, so retries would otherwise
  * never end.
  */
 export function hasFailedTooLong(entry: JournalEntry): boolean {
-  /** Longer than any finite key retention of the built-in usage dialects, so that their retries do not end early. */
-  const MAX_FAILING_MS = 35 * DAY_MS
   const MAX_REJECTED_MS = DAY_MS
 
   const last = entry.attempts.at(-1)

@@ -17,6 +17,7 @@ const namesNoError = apiDialect({
   writes: { charge: { read: () => undefined } },
 })
 const conflict = { status: 'unknown', reason: 'key-conflict' }
+const busy = { status: 'unknown', reason: 'busy' }
 const rejected = { status: 'rejected' }
 
 describe.each([standard(), rejectsEveryError])('the dialect $name', (dialect) => {
@@ -61,11 +62,6 @@ describe('an error whose message is hidden', () => {
 describe('an error of NestJS or Fastify', () => {
   const reused = 'The idempotency key was reused for another amount'
 
-  function charge(body: object, dialect = standard(), status = 400) {
-    const fetch = async () => Response.json({ statusCode: status, error: 'Bad Request', ...body }, { status })
-    return settled(setUp({ client: { dialect, fetch } }).billing.charge(coffee, { operationId: 'order-1' }))
-  }
-
   test.each([
     [{ message: reused }, conflict],
     [{ message: reused, code: 'APP_ERR_17' }, conflict],
@@ -80,14 +76,101 @@ describe('an error of NestJS or Fastify', () => {
     [{ message: 'The coupon was already used' }, rejected],
     [{ message: 'The idempotency key can be reused', error: 'invalid_amount' }, rejected],
   ])('%j gives %j', async (body, expected) => {
-    expect(await charge(body)).toMatchObject(expected)
+    expect(await chargeAgainst(400, { error: 'Bad Request', ...body })).toMatchObject(expected)
+  })
+})
+
+function chargeAgainst(status: number, body: unknown, dialect = standard()) {
+  const fetch = async () => Response.json(body, { status })
+  const { billing } = setUp({ client: { dialect, fetch, retry: { maxAttempts: 1 } } })
+  return settled(billing.charge(coffee, { operationId: 'order-1', idempotencyKey: 'key-1' }))
+}
+
+describe.each<[string, (text: string) => unknown]>([
+  ['message', (text) => ({ message: text })],
+  ['error', (text) => ({ error: text })],
+  ['title', (text) => ({ title: text })],
+  ['error.message', (text) => ({ error: { code: 'E17', message: text } })],
+])('a message in the field %s', (_, wrap) => {
+  test.each([
+    [422, 'That key was used for a different body', conflict],
+    [409, 'We know this idempotency key from a different cart', conflict],
+    [400, 'Idempotenz-Schlüssel schon vergeben', conflict],
+    [400, 'Duplicate idempotency key key-1', conflict],
+    [400, 'Your reference has already been used', conflict],
+    [409, 'The key is being used by another request', busy],
+    [400, 'The original request is still running', busy],
+    [400, 'Idempotency key: key-1 was already used', conflict],
+    [422, 'The license key was used for another account', rejected],
+    [422, 'The card has expired. The key can be reused with a different payload.', rejected],
+    [400, 'An idempotency key is required, to prevent duplicates', rejected],
+  ])('%i "%s" gives %j', async (status, text, expected) => {
+    expect(await chargeAgainst(status, wrap(text))).toMatchObject(expected)
+  })
+})
+
+test.each([
+  { error: 'no_plan', stack: 'at idempotency.js: conflict' },
+  { error: 'no_plan', idempotencyKey: 'key-1' },
+  { error: 'The order with the idempotency key key-1 is too old' },
+])('%j stays a rejection', async (body) => {
+  expect(await chargeAgainst(400, body)).toMatchObject(rejected)
+})
+
+describe.each([
+  ['read rejects every error', rejectsEveryError],
+  ['recordedRefusals has the status', standard({ recordedRefusals: { charge: [422] } })],
+])('if %s', (_, dialect) => {
+  test.each([
+    ['That key was used for a different body', rejected],
+    ['We have already seen the idempotency key, so this is a conflict', rejected],
+    ['Your reference has already been used', rejected],
+  ])('"%s" gives %j', async (text, expected) => {
+    expect(await chargeAgainst(422, { error: 'Unprocessable Entity', message: text }, dialect)).toMatchObject(expected)
+  })
+})
+
+test.each([
+  'operation_in_progress',
+  'The request was denied because a refund is being processed',
+  'The charge with idempotency key key-1 failed, please use a different card',
+  'Card declined. This idempotency key cannot be reused.',
+  'The plan has ended (idempotent replay)',
+  'Event with idempotency key key-1: the period is already invoiced',
+  'The Idempotency-Key contains a card number',
+  'The token id was already used in another request',
+  'The transaction failed as the coupon was already used',
+])('"%s" stays a rejection, with or without read', async (message) => {
+  expect(await chargeAgainst(400, { error: { message } })).toMatchObject(rejected)
+  expect(await chargeAgainst(409, { error: { message } }, rejectsEveryError)).toMatchObject(rejected)
+})
+
+test('retries a key that a different request has locked', async () => {
+  const message = 'The idempotency key is locked by a different request'
+  expect(await chargeAgainst(409, { message })).toMatchObject(busy)
+})
+
+test('read can count a duplicate as a success', async () => {
+  const dialect = apiDialect({
+    name: 'shop',
+    key: { header: 'Idempotency-Key' },
+    writes: { charge: { read: ({ json }) => (json.code === 17 ? { status: 'succeeded' } : undefined) } },
   })
 
-  test.each([
-    ['a key conflict if read does not name it', namesNoError, conflict],
-    ['a rejection if read names it', rejectsEveryError, rejected],
-    ['a rejection if recordedRefusals has it', standard({ recordedRefusals: { charge: [422] } }), rejected],
-  ])('about a reused key is %s', async (_, dialect, expected) => {
-    expect(await charge({ error: 'Unprocessable Entity', message: reused }, dialect, 422)).toMatchObject(expected)
+  const outcome = await chargeAgainst(400, { code: 17, error: 'Duplicate request, ignored' }, dialect)
+
+  expect(outcome.status).toBe('succeeded')
+})
+
+test('correctStatus can stop a write whose error has other wording', async () => {
+  const dialect = apiDialect({
+    name: 'shop',
+    key: { header: 'Idempotency-Key' },
+    correctStatus: ({ json }) => (json?.error === 'E17' ? 202 : undefined),
+    writes: { charge: { read: () => undefined } },
   })
+
+  const outcome = await chargeAgainst(400, { error: 'E17' }, dialect)
+
+  expect(outcome).toMatchObject({ status: 'unknown', delivery: 'ended', reason: 'receipt-differs' })
 })

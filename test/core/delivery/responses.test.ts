@@ -76,13 +76,13 @@ test.each(keyConflicts)(
   },
 )
 
-test('does not infer a key conflict from the error message alone', async () => {
+test('reads a key conflict from the message, whatever the error code', async () => {
   const body = { error: { code: 'bad_thing', message: 'idempotency key reused with a different request' } }
   const { billing } = setUp({ fakeApi: { faults: [status(400, { attempt: 1, body })] } })
 
   const outcome = await settled(billing.charge(coffee, order))
 
-  expect(outcome).toMatchObject({ status: 'rejected', rejection: { kind: 'invalid' } })
+  expect(outcome).toMatchObject({ status: 'unknown', reason: 'key-conflict' })
 })
 
 test('waits for a write that the server is still processing, and returns its outcome', async () => {

@@ -56,6 +56,43 @@ test('a call retries a 400 that says the request is still running', async () => 
   expect(await call()).toMatchObject({ reason: 'busy', attempts: 3 })
 })
 
+describe('a lasting 409', () => {
+  const conflict = (error: string, headers = {}) => Response.json({ error }, { status: 409, headers })
+  const duplicate = () => conflict('Duplicate request')
+
+  test.each(['shared', 'local'] as const)(
+    'for a used key is retried for one hour, with %s IDs',
+    async (operationIds) => {
+      const { call, countRequests } = connect(standard(), duplicate, { operationIds })
+      await call()
+      await advanceTime(0.9 * HOUR_MS)
+      expect(await call()).toMatchObject({ delivery: 'continues' })
+
+      await advanceTime(0.2 * HOUR_MS)
+
+      expect(await call()).toMatchObject({ delivery: 'ended', reason: 'window-over' })
+      expect(countRequests()).toBe(6)
+    },
+  )
+
+  test.each<[string, Dialect, (n: number) => Response]>([
+    ['gives no cause', standard(), () => page(409)],
+    ['is about a lock', standard(), () => conflict('The period is locked')],
+    ['is about credits', standard(), () => conflict('All credits are already used')],
+    ['says that the key is in use', standard(), () => conflict('idempotency_key_in_use')],
+    ['has Retry-After', standard(), () => conflict('Duplicate request', { 'retry-after': '1' })],
+    ['follows an attempt that may have used the key', standard(), (n) => (n === 1 ? page(502) : duplicate())],
+    ['is for a key that never expires', orb(), duplicate],
+  ])('keeps the whole window if it %s', async (_, dialect, respond) => {
+    const { call } = connect(dialect, respond)
+
+    await call()
+    await advanceTime(22 * HOUR_MS)
+
+    expect(await call()).toMatchObject({ delivery: 'continues' })
+  })
+})
+
 /** "Größe" in Latin-1, which is not valid UTF-8. */
 const latin1Page = (): Response => new Response(new Uint8Array([71, 114, 246, 223, 101]), { status: 400 })
 

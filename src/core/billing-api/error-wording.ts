@@ -1,0 +1,166 @@
+/** The rules that depend on the wording of an error. error-body.ts finds the strings to which they apply. */
+
+/**
+ * What an error's messages say about the idempotency key: a request with it is `in-progress`, it was used with another
+ * body (`mismatch`), or just that it was `used`. `maybe-used` is a weaker guess, which a stored rejection overrules.
+ */
+export type KeyHint = 'in-progress' | 'mismatch' | 'used' | 'maybe-used'
+
+/**
+ * express-idempotency reports a mismatch with this message, which the application's error handler puts into a body of
+ * any shape (`idempotencyService` in https://github.com/VilledeMontreal/express-idempotency).
+ */
+export const KEY_MISUSE = 'Misuse of the idempotency key'
+
+/** "The key" is ours, but "the license key" is not. */
+const BARE_KEY = '(^|the_|this_|same_|request_)key_'
+/** Only these may stand between a subject and its verb: "The request failed as a refund is running" is a rejection. */
+const FILLER = '((id|number|is|was|has|been|still|already|currently)_)*'
+const REQUEST = `^(an?_|the_|this_|original_)*request_${FILLER}`
+const RUNNING =
+  '((in|mid)_(progress|flight|use_by)|concurrent|being_(processed|used_by)|(is|still|already)_(processing|running))'
+const OTHER_BODY = '_(different|other)_(payload|body|request|param|input|content)'
+
+/** The first rule that matches any clause decides. A request that is still running must not count as a mismatch. */
+const KEY_RULES: readonly (readonly [KeyHint, RegExp])[] = [
+  [
+    'in-progress',
+    new RegExp(
+      `(idempoten|${BARE_KEY}).*${RUNNING}|${RUNNING}.*idempoten|${REQUEST}${RUNNING}_?$` +
+        `|idempotency_key_${FILLER}(locked(?!_to)|held|outstanding)`,
+    ),
+  ],
+  [
+    'mismatch',
+    new RegExp(`idempoten.*(different|mismatch)|(^|_)(key|(request|event|message)_id)_.*used?.*${OTHER_BODY}`),
+  ],
+  [
+    'used',
+    new RegExp(
+      `idempoten.*(re_?use|already|conflict)|already_(seen|used).*idempoten|^duplicate_request|${REQUEST}already_(used|processed)`,
+    ),
+  ],
+  [
+    'maybe-used',
+    new RegExp(
+      `(${BARE_KEY}|transaction_|operation_|reference_)${FILLER}(already_(been_)?|re|(being_)?mis)used` +
+        `|${BARE_KEY}.*(${OTHER_BODY}|mismatch|conflict)`,
+    ),
+  ],
+]
+
+/** A true rejection may say "Retry with a new idempotency key", that the key "can be reused", or that it is a replay. */
+const ASIDE =
+  /(new|fresh|different|another)_(unique_)?(idempoten|key).*|_(try|use)_a_different.*|.*(can|may)_be_reused(?!.*only).*|idempotent_replay(ed)?_?$/
+const DECLINE = /card_(was_)?declined|insufficient/
+const MALFORMED_KEY =
+  /missing|require|valid|malformed|unknown|contain|format|long|short|length|empty|send|provide_|should|must(?!.*(unique$|use|match))/
+
+/** In a 409, a wrong guess only ends the retries sooner. But it must not match a locked account, or used-up credits. */
+const SUGGESTS_REPEAT = /dupli|replay_|used_(for|with)_.*different|key_is_already/
+
+export function classifyMessages(all: readonly string[], status: number, key: string): KeyHint | undefined {
+  /** These bound the time that the patterns take on a long body. */
+  const MAX_MESSAGES = 20
+  const MAX_LENGTH = 400
+  const messages = all.slice(0, MAX_MESSAGES).map((message) => message.slice(0, MAX_LENGTH))
+
+  const clauses = messages.flatMap((message) =>
+    splitSentences(message.replace(`: ${key}`, '').replaceAll(/[,:] /g, '\n')),
+  )
+  const says = (rule: RegExp): boolean => clauses.some((clause) => rule.test(clause))
+  const [hint] = KEY_RULES.find(([, rule]) => says(rule)) ?? []
+  if (hint !== 'mismatch' && says(DECLINE)) return undefined
+  if (hint) return hint
+
+  // Most languages keep the word "idempotency". We always send a key, so an error that begins by naming it is probably
+  // about its reuse. The exception is a message that quotes the key, which may only say which write was rejected.
+  const isAboutKey = messages.some((message) => {
+    const [first = ''] = splitSentences(message)
+    if (/(reuse|duplicate).*idempoten/.test(first)) return true
+    return first.includes('idempoten') && !MALFORMED_KEY.test(first) && !message.includes(key)
+  })
+  if (isAboutKey) return status === 409 ? 'used' : 'maybe-used'
+  return status === 409 && says(SUGGESTS_REPEAT) ? 'maybe-used' : undefined
+}
+
+function splitSentences(message: string): string[] {
+  const text = message.replaceAll(/([a-z])([A-Z])/g, '$1 $2')
+  return text.split(/[.;!]\s|\n|https?:\S*/).map((sentence) => normalizePhrase(sentence).replace(ASIDE, ''))
+}
+
+/**
+ * Detects from an error code or a problem `type` URL whether the key was used with other parameters
+ * (`idempotency_key_reused`, `https://…/idempotency-key-mismatch`) or is still in use (`idempotency_key_in_use`). The
+ * URL's host is ignored, and only its last segment decides between the two.
+ */
+export function classifyKeyError(code: string, status: number): 'mismatch' | 'in-progress' | undefined {
+  const words = normalizeLastSegment(code)
+  if (/(^|_)(parameters?|request|payload|body)_mismatch(_|$)/.test(words)) return 'mismatch'
+  if (words.includes('idempoten')) {
+    if (/reuse|mismatch|different|already_?used|used_?with|idempotency_error/.test(words)) return 'mismatch'
+    if (/in_?use|in_?progress|in_?flight|concurrent|processing|outstanding/.test(words)) return 'in-progress'
+    // In a 409, "conflict" may mean "other parameters" or "still in progress". Do not report a mismatch then, because
+    // retrying with the same key is safe in both cases.
+    if (status !== 409 && words.includes('conflict')) return 'mismatch'
+  }
+  // The IETF Idempotency-Key draft uses 422 only for a key that was reused with other parameters, so a 422 that
+  // mentions the key counts as a mismatch. The exception is a missing or malformed key, which is an ordinary rejection.
+  const isOfKey =
+    normalizePhrase(stripOrigin(code)).includes('idempoten') &&
+    !/missing|required|invalid|malformed|too_?long|length/.test(words)
+  return status === 422 && isOfKey ? 'mismatch' : undefined
+}
+
+/** Nouns that refer to the write itself. "Customer already exists" does not mean that the write was applied. */
+const WRITE_NOUNS =
+  '(charge|entity|entry|event|identifier|item|object|operation|payment|record|resource|transaction|usage|value)'
+const EXISTS_VERBS = '(exists?|ingested|processed|received|recorded)'
+const ALREADY_EXISTS = new RegExp(
+  `(^|${WRITE_NOUNS}(_?id)?(_with_[a-z_]{1,60}|_was)?_?)already_?${EXISTS_VERBS}` +
+    `|^duplicated?(_?(meter_?|usage_?)?${WRITE_NOUNS}(_?id)?_?)?$`,
+)
+const MENTIONS_DUPLICATE = new RegExp(`already_?(been_)?${EXISTS_VERBS}|^duplicated?(_?$|_?(meter_?)?${WRITE_NOUNS})`)
+export const MENTIONS_WRITE: RegExp = new RegExp(`${WRITE_NOUNS}|key|_id_`)
+export const MENTIONS_PAYMENT_OR_FIELD: RegExp = /charge|payment|_with_/
+export const REQUEST_IN_PROGRESS: RegExp = /request\w{0,40}_in_?progress/
+
+const KEY_CLAUSE = '((_(with|for|under|the|this|event|transaction|idempotency|id|identifier|key))*_KEY)?'
+/**
+ * A whole message whose subject is the write. A payment is that subject only if the key follows it: to a usage event,
+ * "payment already received" is about the invoice.
+ */
+export const WRITE_EXISTS: RegExp = new RegExp(
+  `^(?!.*(charge|payment)_(has_|was_)?already)((an?|the|this)_)?(meter_|usage_)?${WRITE_NOUNS}${KEY_CLAUSE}` +
+    `_(has_|was_)?already_(been_)?${EXISTS_VERBS}${KEY_CLAUSE}$`,
+)
+
+/** Whether a phrase says that anything already exists. In a 409, a request or key that exists is still in progress. */
+export function mentionsDuplicate(phrase: string, status: number): boolean {
+  return (
+    MENTIONS_DUPLICATE.test(phrase) &&
+    !(status === 409 && /idempoten|request|progress|processing|flight|running|retry|again/.test(phrase))
+  )
+}
+
+/**
+ * Whether a code or a message says that the write exists: `resource_already_exists`, `ALREADY_EXISTS`,
+ * `duplicate_event`, "An event already exists with identifier …". Errors about an idempotency key do not count: the
+ * first request may still be running.
+ */
+export function isAlreadyExistsError(words: string): boolean {
+  return !words.includes('idempoten') && ALREADY_EXISTS.test(words)
+}
+
+function stripOrigin(code: string): string {
+  return code.replace(/^[a-z][a-z\d+.-]*:\/\/[^/]*/i, '')
+}
+
+export function normalizeLastSegment(code: string): string {
+  const parts = stripOrigin(code).split(/[/#]/)
+  return normalizePhrase(parts.findLast((part) => part !== '') ?? '')
+}
+
+export function normalizePhrase(text: string): string {
+  return text.toLowerCase().replaceAll(/[^a-z]+/g, '_')
+}
