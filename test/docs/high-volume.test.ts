@@ -61,7 +61,7 @@ describe("a counter's script whose sum is left waiting (rule 3)", () => {
     ['bills it once with a later resume()', false, 1],
     ['bills it twice if its add() calls are rerun', true, 2],
   ] as const)('%s', async ([, addsAgain, effects]) => {
-    const { fetch, ledger } = createFakeApi({ faults: [status(503, { times: 1 })] })
+    const { fetch, ledger } = createFakeApi({ faults: [status(401, { times: 1 })] })
     const journal = memoryJournal()
     async function runScript(adds: boolean) {
       const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop/test', journal, fetch })

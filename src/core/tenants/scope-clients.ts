@@ -4,6 +4,7 @@
  */
 import type { BillingClient, CloseOptions } from '../client/api.ts'
 import { assembleClient } from '../client/client.ts'
+import { getInternals } from '../client/internals.ts'
 import type { ClientInternals } from '../client/internals.ts'
 import { Events } from '../events.ts'
 import type { BillingEvent } from '../events.ts'
@@ -46,6 +47,12 @@ export class ScopeClients {
   /** Whether one of the first `STARTUP_STEPS` journal queries of the scope's client is still running. */
   isStartingUp(scope: string): boolean {
     return this.#journals.get(scope)?.deref()?.isStartingUp === true
+  }
+
+  /** Waits until the calls in progress of all scopes have found or inserted their entries. */
+  async waitUntilOpened(): Promise<void> {
+    const clients = [...this.#journals.keys()].flatMap((scope) => this.#find(scope) ?? [])
+    await Promise.all(clients.map((client) => getInternals(client).deliveries.waitUntilOpened()))
   }
 
   /** Closes all clients, including those that are created later. */
@@ -103,10 +110,11 @@ class ScopeJournal extends Journal {
     step: Parameters<Journal['step']>[0],
     action: (store: JournalStore) => Promise<T>,
     details?: StepDetails,
+    storesOperation?: boolean,
   ): Promise<T> {
     this.#stepsBegun += 1
     try {
-      return await super.step(step, action, details)
+      return await super.step(step, action, details, storesOperation)
     } finally {
       this.#stepsEnded += 1
     }

@@ -7,7 +7,7 @@ import { createBillingClient } from '../client/client.ts'
 import { getInternals } from '../client/internals.ts'
 import { assertKnownOptions, assertObject, readMs } from '../model/option-readers.ts'
 import type { BillingClientOptions } from '../client/options.ts'
-import { waitForCount } from '../scheduler/pass/plan.ts'
+import { waitForCalls, waitForCount } from '../scheduler/pass/plan.ts'
 import type { ResumeSummary } from '../scheduler/pass/summary.ts'
 import { ClientClosedError, mustBe, throwInvalid } from '../errors.ts'
 import { callListener } from '../events.ts'
@@ -171,9 +171,15 @@ export function createTenants(options: TenantsOptions): Tenants {
     async resume(resumeOptions = {}) {
       assertOpen()
       const plan = readPassPlan(root, resumeOptions)
-      const deliver = async (): Promise<ResumeSummary> =>
-        await resumeScopes(root, clients, await waitForCount(root.journal, countOpen(), plan), plan)
-      return await runHandlersInPass(toHandlerSource(root, clients), plan, deliver)
+      const deliver = async (): Promise<ResumeSummary> => {
+        await waitForCalls(root.journal, clients.waitUntilOpened(), plan)
+        return await resumeScopes(root, clients, await waitForCount(root.journal, countOpen(), plan), plan)
+      }
+      const passing = runHandlersInPass(toHandlerSource(root, clients), plan, deliver)
+
+      // `close()` ends the pass, which still needs the journal for its summary.
+      root.calls.finishBeforeClose(passing)
+      return await passing
     },
     subscribe(listener) {
       // Wrapped, so that a listener that subscribes twice is called twice.

@@ -67,7 +67,7 @@ describe('overlapping deliveries in one client', () => {
 
     const [first, second] = await settled(Promise.all([billing.resume(), billing.resume()]))
 
-    expect(countOpenCalls, 'one countOpen() call for each run').toBe(1)
+    expect(countOpenCalls, 'one for the run, and one to check for newer entries').toBe(2)
     expect(first).toMatchObject({ total: backlogSize, succeeded: backlogSize })
     expect(second).toEqual(first)
     expect(fakeApi.ledger.requests).toHaveLength(backlogSize)

@@ -20,6 +20,14 @@ export function isPassOver({ clock, closing }: Journal, { endsAtMs, signal }: Pa
 }
 
 /**
+ * Waits for calls that were not awaited and are still storing their entries, which the pass would miss. If one hangs,
+ * half of the pass's time is left for the other entries.
+ */
+export async function waitForCalls({ clock }: Journal, opening: Promise<void>, plan: PassPlan): Promise<void> {
+  await raceDeadline(clock, opening, (clock.monotonicMs() + plan.endsAtMs) / 2, plan.signal)
+}
+
+/**
  * Waits for the count of open entries, without which a pass has no true summary. It gets a second even if the pass has
  * less.
  *

@@ -40,6 +40,9 @@ export class PassReconciler {
       lookedUp: this.#lookedUp,
       onProgress: (summary) => (this.summary = addUp(before, [summary])),
     })
-    await raceDeadline(journal.clock, looking, this.#plan.endsAtMs, this.#plan.signal)
+
+    // `close()` waits for the pass, and a look-up is only a read that the next pass repeats.
+    const lookingUntilClosed = raceDeadline(journal.clock, looking, Infinity, journal.closing)
+    await raceDeadline(journal.clock, lookingUntilClosed, this.#plan.endsAtMs, this.#plan.signal)
   }
 }
