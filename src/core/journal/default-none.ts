@@ -3,6 +3,7 @@
  * sent. Falling back to memory would silently drop that guarantee.
  */
 import { JournalUnavailableError } from '../errors.ts'
+import { markOpenFailure } from './open-failure.ts'
 import type { PageStore } from './page.ts'
 import type { JournalStore } from './store.ts'
 
@@ -10,7 +11,7 @@ import type { JournalStore } from './store.ts'
 export function defaultJournal(): JournalStore {
   const reject = (): Promise<never> => {
     const message = `This runtime has no default journal, and requests are stored before they are sent. Set the journal option to ${suggestJournal()}. For tests there is memoryJournal().`
-    return Promise.reject(new JournalUnavailableError(message, { fault: 'unavailable' }))
+    return Promise.reject(markOpenFailure(new JournalUnavailableError(message, { fault: 'unavailable' })))
   }
   return {
     durable: true,

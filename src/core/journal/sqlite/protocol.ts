@@ -104,7 +104,13 @@ export type ReadTask = Exclude<Task, WriteTask | { task: 'close' }>
 
 export type TaskResult =
   | { readonly id: number; readonly value: unknown }
-  | { readonly id: number; readonly fault: JournalFault; readonly message: string; readonly detail: string | null }
+  | {
+      readonly id: number
+      readonly fault: JournalFault
+      readonly message: string
+      readonly detail: string | null
+      readonly isOpenFailure: boolean
+    }
 
 /** The tasks that are sent to the worker in one message. */
 export interface Batch {

@@ -4,6 +4,7 @@
  */
 import type { MessagePort, Worker } from 'node:worker_threads'
 import { JournalUnavailableError } from '../../errors.ts'
+import { markOpenFailure } from '../open-failure.ts'
 import { loadBuiltin } from '../process-owner.ts'
 import { warnIfEphemeral } from './ephemeral-disk.ts'
 import { redactDatabaseUrl } from './location.ts'
@@ -232,9 +233,9 @@ type Threads = typeof import('node:worker_threads')
 function loadWorkerThreads(): Threads {
   const threads = loadBuiltin('node:worker_threads')
   if (threads) return threads
-  throw new JournalUnavailableError('The SQLite journal needs Node. In a browser, use indexedDbJournal().', {
-    fault: 'unavailable',
-  })
+
+  const message = 'The SQLite journal needs Node 22.13 or later. In a browser, use indexedDbJournal().'
+  throw markOpenFailure(new JournalUnavailableError(message, { fault: 'unavailable' }))
 }
 
 function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePort): Worker {
@@ -262,7 +263,9 @@ function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePo
   }
 }
 
-function toJournalError({ fault, message, detail }: Extract<TaskResult, { fault: unknown }>): JournalUnavailableError {
+function toJournalError(result: Extract<TaskResult, { fault: unknown }>): JournalUnavailableError {
+  const { fault, message, detail, isOpenFailure } = result
   const cause = detail === null ? {} : { cause: new Error(redactDatabaseUrl(detail)) }
-  return new JournalUnavailableError(redactDatabaseUrl(message), { fault, ...cause })
+  const error = new JournalUnavailableError(redactDatabaseUrl(message), { fault, ...cause })
+  return isOpenFailure ? markOpenFailure(error) : error
 }
