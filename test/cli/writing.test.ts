@@ -126,7 +126,7 @@ describe('cancel', () => {
       const before = await stateOf(`charge:${name}`)
       const { code, stderr } = await run(['cancel', `charge:${name}`])
       expect(code).toBe(5)
-      expect(stderr).toContain('only a pending one can be canceled')
+      expect(stderr).toContain('cannot be canceled, because it')
       expect((await stateOf(`charge:${name}`))['state']).toBe(before['state'])
     },
   )

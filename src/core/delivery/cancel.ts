@@ -1,4 +1,5 @@
 import { describeOperation, NotCancelableError } from '../errors.ts'
+import { STATE_PHRASES } from '../model/advice.ts'
 import { toEntryGlimpse } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import type { Outcome } from '../model/outcome.ts'
@@ -27,7 +28,7 @@ export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promis
       ({ state }) => state !== 'pending' && state !== 'canceled',
     )
     if (obstacle) {
-      const why = `${describeOperation(obstacle)} is ${obstacle.state}; only a pending one can be canceled.`
+      const why = `${describeOperation(obstacle)} cannot be canceled, because it ${STATE_PHRASES[obstacle.state]}.`
       throw new NotCancelableError(why, { entry: toEntryGlimpse(obstacle) })
     }
 

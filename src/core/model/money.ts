@@ -22,10 +22,11 @@ export function roundNearWhole<T>(value: T): T | number {
  */
 export function readAmount(given: unknown, field: string, unit = 'minor units'): number {
   const value = roundNearWhole(given)
+  const example = unit === 'minor units' ? '. Pass the number 4999 for 49.99 USD, or 500 for 500 JPY' : ''
   mustBe(
     typeof value === 'number' && Number.isSafeInteger(value) && value >= 1,
     field,
-    `a whole number of ${unit} from 1 to 2^53 - 1`,
+    `a whole number of ${unit} from 1 to 2^53 - 1${example}`,
   )
   return value
 }

@@ -33,8 +33,8 @@ function findUnknownOption(options: object, known: readonly string[], prefix: st
   return Object.keys(options).find((name) => !known.includes(name))
 }
 
-export function assertObject(value: unknown, field: string): void {
-  mustBe(typeof value === 'object' && value !== null, field, 'an object')
+export function assertObject(value: unknown, field: string, expected = 'an object'): void {
+  mustBe(typeof value === 'object' && value !== null, field, expected)
 }
 
 export function readMs<D extends number | undefined>(

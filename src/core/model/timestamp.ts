@@ -34,7 +34,8 @@ export function readTimeMs(value: unknown, field: string, nowMs?: number): numbe
     /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d)(?::(\d\d)(?:\.(\d+))?)?(?:(Z$|[+-]\d\d)(?::?(\d\d))?)?)?$/.exec(
       typeof value === 'string' ? value.toUpperCase() : '',
     ) ?? []
-  if (text && !zone) throwInvalid(field, 'has no time zone, such as Z')
+  if (text && !zone)
+    throwInvalid(field, 'has no time zone. Add its offset, or Z for UTC, as in 2026-11-30T18:00:00+01:00')
   // For a date such as 31 February, some engines roll over to March and others return an invalid Date.
   if (!JSON.stringify(new Date(day)).includes(day)) throwInvalid(field, 'is a day that does not exist')
   // The only format that all engines must parse: https://tc39.es/ecma262/#sec-date-time-string-format

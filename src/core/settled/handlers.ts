@@ -46,7 +46,7 @@ export function readHandlers(
 ): ReadonlyMap<string, SettledHandler> {
   const handlers = new Map<string, SettledHandler>()
   if (option === undefined) return handlers
-  assertObject(option, 'onSettled')
+  assertObject(option, 'onSettled', 'an object of handlers, such as { charge(outcome) {} }')
   // A misspelled kind would never be handled, and nothing would show that.
   const stray = Object.keys(option).find((name) => !kinds.includes(name))
   if (stray !== undefined)

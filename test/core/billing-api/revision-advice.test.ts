@@ -34,7 +34,7 @@ test.each<[string, Dialect | undefined, number, string | undefined]>([
     () => settled(retryRejected(billing, rejected)),
   ]) {
     const message = await call().then(() => '', String)
-    expect(message).toContain('cannot get a new revision')
+    expect(message).toContain('cannot be tried with a new key')
     expect(/checksKeyFirst|recordedRefusals/.exec(message)?.[0]).toBe(option)
   }
 })
