@@ -439,3 +439,13 @@ test('the temporary client that the warning describes bills and ships once', asy
   expect(ledger.effects).toHaveLength(1)
   expect(onSettled.charge).toHaveBeenCalledOnce()
 })
+
+test('warns of a payment that waits for 3-D Secure under the old baseUrl', async () => {
+  const { connect } = setUp()
+  const fetch = async () => Response.json({ id: 'pay_1', status: 'requires_action' })
+  await settled(connect({ baseUrl: WRONG_URL, fetch }).charge(coffee, { operationId: 'order-1' }))
+
+  await settled(connect().resume())
+
+  expectWarnings('another baseUrl')
+})
