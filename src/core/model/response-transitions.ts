@@ -6,6 +6,7 @@ import {
   getEntryBase,
   getKeyExpiryMs,
   getQuietAtMs,
+  hasAttemptInDoubt,
   isCertainlyNotDone,
   isDeliverable,
   isFinal,
@@ -58,7 +59,8 @@ export function applyVerdict(
     }
     case 'busy': {
       const noted = stopIfKeyless(setReason(recordEnd(), 'busy'))
-      const isUsedElsewhere = verdict.isKeyUsed && !isInDoubt(entry, event.attempt)
+      // If our own earlier attempt has used the key, the server keeps it for our whole window.
+      const isUsedElsewhere = verdict.isKeyUsed && !hasAttemptInDoubt(entry, event.attempt)
       return isUsedElsewhere ? shortenWindow(noted, nowMs) : noted
     }
     case 'unclear': {
@@ -94,6 +96,7 @@ export function applyVerdict(
  */
 function shortenWindow(entry: JournalEntry, nowMs: number): JournalEntry {
   const { lengthMs } = entry.window
+  // In so long a window, `hasFailedTooLong` ends the retries first.
   if (!isDeliverable(entry) || lengthMs >= MAX_FAILING_MS) return entry
 
   // Move the start, because the next revision inherits the length.

@@ -1,0 +1,105 @@
+/** Another device has billed the operation with another body, at a hand-written server that keeps keys for a day. */
+import { apiDialect, createBillingClient, memoryJournal } from 'billonce'
+import type * as Billonce from 'billonce'
+import { findAlerts, retryAll } from 'billonce/admin'
+import { describe, expect, test } from 'vitest'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { hasReleases, loadRelease } from '../../support/releases.ts'
+import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
+
+virtualTime()
+
+const usage = { meter: 'exports', quantity: 4 }
+const job = { operationId: 'job-7' }
+const ref = { kind: 'usage', subject: 'exports', ...job }
+const STOPPED = { status: 'unknown', delivery: 'ended', reason: 'window-over' }
+
+/** The first device has billed the job three hours ago. Each `launch` is a new process of the second device. */
+async function setUpSecondDevice(status: number, error: string) {
+  const effects: { key: string | null; atMs: number }[] = []
+  const fetch: typeof globalThis.fetch = async (url, init) => {
+    const key = new Request(url, init).headers.get('idempotency-key')
+    const isKnown = effects.some((effect) => effect.key === key && Date.now() < effect.atMs + DAY_MS)
+    if (isKnown) return Response.json({ error }, { status })
+
+    effects.push({ key, atMs: Date.now() })
+    return Response.json({ ok: true })
+  }
+
+  let journal = memoryJournal()
+  function launch(version = { apiDialect, createBillingClient }) {
+    const dialect = version.apiDialect({
+      name: 'shop',
+      key: { header: 'Idempotency-Key' },
+      writes: { usage: { read: ({ json }) => (json.ok ? { status: 'succeeded' } : undefined) } },
+    })
+    return version.createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, dialect, fetch, journal })
+  }
+
+  await settled(launch().recordUsage({ ...usage, quantity: 3 }, job))
+  await advanceTime(3 * HOUR_MS)
+  journal = memoryJournal()
+  return { effects, launch }
+}
+
+test('neither tryAgain nor retryAll bills a key that a 422 reports as reused', async () => {
+  const { effects, launch } = await setUpSecondDevice(422, 'Key reused with different payload')
+  const billing = launch()
+  await settled(billing.recordUsage(usage, { ...job, background: true }))
+  await settled(billing.resume())
+
+  await settled(
+    retryAll(billing, { reason: 'rejected', notSentElsewhere: true, by: 'Ada', why: 'the server is fixed' }),
+  )
+  const outcome = await settled(billing.recordUsage(usage, { ...job, tryAgain: true }))
+
+  expect(outcome).toMatchObject({ status: 'unknown', reason: 'key-conflict' })
+  expect(effects).toHaveLength(1)
+})
+
+describe('after a first 409 that suggests a used key', () => {
+  const setUp = () => setUpSecondDevice(409, 'Duplicate request')
+
+  test.each([
+    ['without an event time', () => ({})],
+    ['with an event from just before the first launch', () => ({ occurredAt: new Date(Date.now() - MINUTE_MS) })],
+  ])('a restart on the next day sends nothing, and raises an alert: %s', async (_, getTime) => {
+    const { effects, launch } = await setUp()
+    const before = launch()
+    await settled(before.recordUsage({ ...usage, ...getTime() }, job))
+    await settled(before.close())
+
+    await advanceTime(22 * HOUR_MS)
+    const after = launch()
+    await settled(after.resume())
+
+    expect(effects).toHaveLength(1)
+    expect(await after.find(ref)).toMatchObject(STOPPED)
+    expect(await findAlerts(after)).toMatchObject([{ reason: 'unknown' }])
+  })
+
+  test('a window that ends within the hour is not extended', async () => {
+    const billing = (await setUp()).launch()
+    await settled(billing.recordUsage({ ...usage, occurredAt: new Date(Date.now() - 22.5 * HOUR_MS) }, job))
+
+    await advanceTime(40 * MINUTE_MS)
+    await settled(billing.resume())
+
+    expect(await billing.find(ref)).toMatchObject(STOPPED)
+  })
+
+  test.runIf(hasReleases())('a process of 0.17.0 keeps the shorter window', { tags: 'full' }, async () => {
+    const released = await loadRelease<typeof Billonce>('0.17.0', 'billonce')
+    const { effects, launch } = await setUp()
+    await settled(launch().recordUsage(usage, job))
+    const old = launch(released)
+
+    await advanceTime(30 * MINUTE_MS)
+    expect(await settled(old.recordUsage(usage, job))).toMatchObject({ delivery: 'continues' })
+    await advanceTime(21 * HOUR_MS)
+    await settled(old.resume())
+
+    expect(effects).toHaveLength(1)
+    expect(await old.find(ref)).toMatchObject(STOPPED)
+  })
+})
