@@ -50,9 +50,9 @@ export class ScopeClients {
   }
 
   /** Waits until the calls in progress of all scopes have found or inserted their entries. */
-  async waitUntilOpened(): Promise<void> {
+  async waitUntilStored(): Promise<void> {
     const clients = [...this.#journals.keys()].flatMap((scope) => this.#find(scope) ?? [])
-    await Promise.all(clients.map((client) => getInternals(client).deliveries.waitUntilOpened()))
+    await Promise.all(clients.map((client) => getInternals(client).calls.waitUntilStored()))
   }
 
   /** Closes all clients, including those that are created later. */

@@ -172,7 +172,7 @@ export function createTenants(options: TenantsOptions): Tenants {
       assertOpen()
       const plan = readPassPlan(root, resumeOptions)
       const deliver = async (): Promise<ResumeSummary> => {
-        await waitForCalls(root.journal, clients.waitUntilOpened(), plan)
+        await waitForCalls(root.journal, clients.waitUntilStored(), plan)
         return await resumeScopes(root, clients, await waitForCount(root.journal, countOpen(), plan), plan)
       }
       const passing = runHandlersInPass(toHandlerSource(root, clients), plan, deliver)
