@@ -6,6 +6,7 @@ import {
   classifyKeyError,
   classifyMessages,
   isAlreadyExistsError,
+  MENTIONS_KEY_OR_DUPLICATE,
   MENTIONS_PAYMENT_OR_FIELD,
   MENTIONS_WRITE,
   mentionsDuplicate,
@@ -115,7 +116,7 @@ export function readKeyHint({ status, body }: ResponseText, key: string): KeyHin
   if (json !== undefined) return classifyMessages(findErrorStrings(json), status, key)
 
   // Plain text or HTML is retried anyway. Skip its stack trace, which may name an idempotency middleware.
-  const lines = body.split(/[<>\n]/).filter((line) => /key|dupli/i.test(line) && !/:\d/.test(line))
+  const lines = body.split(/[<>\n]/).filter((line) => MENTIONS_KEY_OR_DUPLICATE.test(line) && !/:\d/.test(line))
   const hint = classifyMessages(lines, status, key)
   return hint === 'mismatch' || status === 409 ? hint : undefined
 }

@@ -145,6 +145,25 @@ test.each([
   expect(await chargeAgainst(409, { error: { message } }, rejectsEveryError)).toMatchObject(rejected)
 })
 
+test.each([
+  [409, 'Key reused with different payload', conflict],
+  [422, '<pre>Error: Key reused with different payload<br>at route.js:7</pre>', conflict],
+  [409, '<pre>Error: Locked<br>at checkIdempotencyKeyMismatch (keys.js:7)</pre>', busy],
+  [400, 'Duplicate request', { status: 'unknown', delivery: 'continues' }],
+])('a %i with the text "%s" gives %j', async (status, text, expected) => {
+  const { billing } = setUp({ client: { fetch: async () => new Response(text, { status }) } })
+
+  expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject(expected)
+})
+
+test('a rejection that the server has stored under the key overrules a mere guess', async () => {
+  const init = { status: 400, headers: { 'idempotent-stored': 'true' } }
+  const fetch = async () => Response.json({ error: { message: 'Your reference has already been used' } }, init)
+  const { billing } = setUp({ client: { fetch } })
+
+  expect(await settled(billing.charge(coffee, { operationId: 'order-1' }))).toMatchObject(rejected)
+})
+
 test('retries a key that a different request has locked', async () => {
   const message = 'The idempotency key is locked by a different request'
   expect(await chargeAgainst(409, { message })).toMatchObject(busy)
