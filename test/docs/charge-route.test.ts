@@ -33,13 +33,16 @@ async function setUp({ lostResponses = 0, changes = {}, options = {} } = {}) {
     if (payment === added) payments.push(added)
 
     if ((lostResponses -= 1) >= 0) throw new TypeError('fetch failed')
+    if (card === 'error') return Response.json({ error: 'something_failed' }, { status: 400 })
     return Response.json(payment, { status: payment.state === 'declined' ? 402 : 200 })
   }
 
   const journal = memoryJournal()
   const shipped: string[] = []
   const askedForCard: string[] = []
+  const notices: string[] = []
   const scope = {
+    notifyTeam: (text: string) => notices.push(text),
     askForAnotherCard: (id: string) => askedForCard.push(id),
     createBillingClient: createKillable(journal, fetch).createBillingClient,
     apiDialect: (printed: Parameters<typeof apiDialect>[0]) => apiDialect({ ...printed, ...options }),
@@ -54,7 +57,7 @@ async function setUp({ lostResponses = 0, changes = {}, options = {} } = {}) {
     expect(payments.filter(({ state }) => state === 'paid')).toMatchObject([{ order: 'order-991', total: 19.99 }])
     expect(shipped).toEqual(['order-991'])
   }
-  return { askedForCard, journal, payments, shipped, pay, expectPaidOnce }
+  return { askedForCard, journal, notices, payments, shipped, pay, expectPaidOnce }
 }
 
 test.for([0, 1])('ships a paid order once, after %i lost responses', async (lostResponses) => {
@@ -84,6 +87,21 @@ test.for([
 
   expect(await pay('paid')).toMatchObject({ status })
   expect(payments.map(({ state }) => state)).toEqual(states)
+})
+
+test('notifies the team of an error that is not a decline', async () => {
+  const { notices, pay } = await setUp()
+  await pay('declined')
+  await pay('error')
+
+  expect(notices).toEqual([expect.stringContaining('order-991')])
+})
+
+test('asks for no other card after an error that is not a decline', async () => {
+  const { pay, askedForCard } = await setUp()
+
+  expect(await pay('error')).toMatchObject({ status: 'rejected', rejection: { kind: 'invalid' } })
+  expect(askedForCard).toEqual([])
 })
 
 test('sends nothing for an order that is already paid', async () => {
