@@ -59,11 +59,16 @@ const SQUARE_DECLINES = [
 const CARD_ERRORS: Row[] = [
   ...['token_expired', 'token_invalid', 'token_used', 'token_in_use'].map((code) => atCheckoutCom(code, NEW_CARD)),
   atCheckoutCom('card_expired', '402 expired_card'),
-  atCheckoutCom('cvv_invalid token_expired', NEW_CARD),
+  ...['3ds_not_enabled_for_card', 'card_authorization_failed', 'card_disabled'].map((code) =>
+    atCheckoutCom(code, DECLINED),
+  ),
+  atCheckoutCom('cvv_invalid', NEW_CARD),
+  atCheckoutCom('zip_invalid token_expired', NEW_CARD),
   atCheckoutCom('amount_invalid', NOT_POSSIBLE),
   atCheckoutCom('processing_channel_id_required', NOT_POSSIBLE),
   ['checkoutCom', '401', NOT_POSSIBLE, () => new Response(null, { status: 401 }), ''],
   ['checkoutCom', '429', NOT_POSSIBLE, respondWith(429), ''],
+  ['checkoutCom', '429 duplicate_request', CHECKING, respondWith(429, { error_codes: ['duplicate_request'] }), ''],
   ['checkoutCom', '409', CHECKING, respondWith(409), ''],
   ['checkoutCom', '502', CHECKING, respondWith(502), ''],
   ['mollieCards', 'a malformed API key', NOT_POSSIBLE, malformedKey, 'unauthorized'],
@@ -75,7 +80,7 @@ const CARD_ERRORS: Row[] = [
   ...['CARD_TOKEN_EXPIRED', 'CARD_TOKEN_USED', 'INVALID_CARD_DATA'].map((code) =>
     atSquare(400, 'INVALID_REQUEST_ERROR', code, NEW_CARD),
   ),
-  ...['INVALID_LOCATION', 'INSUFFICIENT_PERMISSIONS', 'PAYMENT_LIMIT_EXCEEDED'].map((code) =>
+  ...['INVALID_FEES', 'INVALID_LOCATION', 'INSUFFICIENT_PERMISSIONS', 'PAYMENT_LIMIT_EXCEEDED'].map((code) =>
     atSquare(400, 'PAYMENT_METHOD_ERROR', code, NOT_POSSIBLE),
   ),
   atSquare(400, 'INVALID_REQUEST_ERROR', 'INVALID_VALUE', NOT_POSSIBLE),
