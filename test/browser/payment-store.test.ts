@@ -87,6 +87,17 @@ describe('paying', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
+  test('leaves a currency that the browser does not know to the backend', async () => {
+    const shop = openShop()
+    const tab = await load(shop)
+
+    // XTS is reserved for tests, so no runtime lists it.
+    const state = await settled(tab.store.pay({ ...chairs, currency: 'xts', paymentMethod: VISA }))
+
+    expect(state.code).toBe('price-changed')
+    expect(shop.stripe.ledger.charges).toHaveLength(0)
+  })
+
   test('opens the journal on load, and stores the idempotency key before sending', async () => {
     const calls: string[] = []
     const journal = interceptJournal(memoryJournal(), (call, run) => (calls.push(call.method), run()))
@@ -453,9 +464,13 @@ describe('messages', () => {
     expect(await showPaid({}, { locale: 'de', messages: { paid: '{amount} bezahlt' } })).toBe(paymentMessages.paid)
   })
 
-  test('logs a locale that Intl rejects, and still thanks the customer', async () => {
+  test.each(['pt_BR', 'pt_Latn_BR', new Intl.Locale('pt-BR')])('treats the locale %s as pt-BR', async (locale) => {
+    expect(await showPaid(chairs, { locale: locale as string })).toBe(await showPaid(chairs, { locale: 'pt-BR' }))
+  })
+
+  test.each(['en-a', 'en_US.UTF-8'])('logs the invalid locale %s, and still thanks the customer', async (locale) => {
     const log = vi.spyOn(console, 'error').mockImplementation(() => {})
-    expect(await showPaid(chairs, { locale: 'en-a' })).toBe(paymentMessages.paid)
+    expect(await showPaid(chairs, { locale })).toBe(paymentMessages.paid)
     expect(log).toHaveBeenCalledWith(expect.any(RangeError))
   })
 
@@ -1123,7 +1138,6 @@ describe('the store', () => {
     { cookie: true },
     { url: 'ftp://shop.example/billing' },
     { url: 'https://ada:secret@shop.example/billing' },
-    { locale: 'en_US' },
     { journal: {} },
   ])('rejects %o', (bad) => {
     expect(() => createPaymentStore({ url: '/billing', order: 'order-991', ...(bad as object) })).toThrow(

@@ -13,7 +13,7 @@ import { findMissingValue } from '../model/identifiers.ts'
 import { isJsonObject } from '../model/json.ts'
 import type { JsonObject } from '../model/json.ts'
 import type { IdempotencyKey, OperationId, OperationName } from '../model/key.ts'
-import { readAmount, readCurrency } from '../model/money.ts'
+import { assertCurrencyFormat, readAmount } from '../model/money.ts'
 import { isClientError } from '../model/reply.ts'
 import type { HttpReply, Reply } from '../model/reply.ts'
 import { DEFAULT_BASE_DELAY_MS, MAX_BACKEND_DELAY_MS } from '../model/retry-defaults.ts'
@@ -47,7 +47,8 @@ export function createTry(
 ): JournalEntry {
   const { paymentMethod, metadata: _replaced, ...price } = params
   if (price.amount !== 0) readAmount(price.amount, 'amount')
-  readCurrency(price.currency, 'currency', false)
+  // The backend compares the currency with the order's. A browser's own list can lack a new currency.
+  assertCurrencyFormat(price.currency, 'currency')
   mustBe(typeof (paymentMethod ?? '') === 'string', 'paymentMethod', 'a string')
   const missing = findMissingValue(order)
   if (missing) throwInvalid('order', `contains '${missing}': a value is missing`)

@@ -76,6 +76,10 @@ export function addQuantities(a: number | string, b: number | string): number | 
   return readQuantity(rest === '' ? whole : `${whole}.${rest}`, 'quantity')
 }
 
+export function assertCurrencyFormat(value: unknown, field: string): asserts value is string {
+  mustBe(typeof value === 'string' && /^([A-Z]{3}|[a-z]{3})$/.test(value), field, "an ISO 4217 code such as 'usd'")
+}
+
 let currencies: ReadonlySet<string> | undefined
 
 /**
@@ -86,9 +90,10 @@ let currencies: ReadonlySet<string> | undefined
  */
 export function readCurrency(value: unknown, field: string, anyCurrency: boolean): string {
   if (anyCurrency && typeof value === 'string' && /^[A-Za-z0-9_-]{1,32}$/.test(value)) return value
-  mustBe(typeof value === 'string' && /^([A-Z]{3}|[a-z]{3})$/.test(value), field, "an ISO 4217 code such as 'usd'")
+  assertCurrencyFormat(value, field)
   if (typeof Intl === 'undefined' || typeof Intl.supportedValuesOf !== 'function') return value
-  currencies ??= new Set(Intl.supportedValuesOf('currency'))
+  // Chromium 156 lacks these four current currencies, and Node 24 lacks VED.
+  currencies ??= new Set([...Intl.supportedValuesOf('currency'), 'SLE', 'VED', 'XCG', 'ZWG'])
   if (!currencies.has(value.toUpperCase())) {
     throwInvalid(field, `'${value}' is an unknown currency. To allow it, pass anyCurrency: true`)
   }

@@ -1,5 +1,6 @@
 /** Amounts, quantities and currencies are passed on or rejected. A real fraction is never rounded. */
-import { describe, expect, test } from 'vitest'
+// @fresh-modules
+import { describe, expect, test, vi } from 'vitest'
 import { addQuantities, readAmount, readCurrency, readQuantity } from '../../../src/core/model/money.ts'
 
 const refused = (field: string): Error =>
@@ -132,6 +133,14 @@ describe('currencies', () => {
       expect(() => readCurrency(currency, 'currency', false)).toThrow(refused('currency'))
     },
   )
+
+  test.each(['sle', 'VED', 'xcg', 'ZWG'])("accepts %s although the runtime's list lacks it", async (currency) => {
+    using _list = vi.spyOn(Intl, 'supportedValuesOf').mockReturnValue(['USD'])
+    vi.resetModules()
+    const money = await import('../../../src/core/model/money.ts')
+
+    expect(money.readCurrency(currency, 'currency', false)).toBe(currency)
+  })
 
   test('accepts unknown codes with anyCurrency', () => {
     for (const code of ['zzz', 'credits', 'USDC', 'gold_coins', 'x-1', 'Usd'])
