@@ -154,6 +154,13 @@ describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () =>
     expect(listBilled()).toEqual(['ada 1000', 'ada 60000', 'ada 60000'])
   })
 
+  test('does not bill the night if a laptop sleeps with the page visible', { tags: 'full' }, async () => {
+    const { openTab, listBilled } = await setUp()
+    const tab = await openTab('ada')
+    await tab.run('nowMs += 9 * 3_600_000; tick()')
+    await expect.poll(listBilled, PATIENCE).toEqual(['ada 120000'])
+  })
+
   test('waits for its own user while another one is signed in', async () => {
     const { openTab, block, release, waitForSlices, listBilled } = await setUp()
     const ada = await openTab('ada')
