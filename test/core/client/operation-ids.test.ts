@@ -619,3 +619,26 @@ test('treats eur and EUR, or 1 and "1", as equal and sends the stored body', asy
 
   await expect(settled(withOtherQuantity)).rejects.toMatchObject({ fields: ['quantity'] })
 })
+
+describe('two meters under one operation ID, with a credentials function', () => {
+  const client = { credentials: ({ scope }: { scope: string }) => ({ scope, headers: {} }) }
+
+  test('are each billed once', async () => {
+    const { billing, fakeApi } = setUp({ client })
+
+    for (const meter of ['input', 'output', 'input', 'output'])
+      await settled(billing.recordUsage({ meter, quantity: 3 }, { operationId: 'job-7' }))
+
+    expect(fakeApi.ledger.effects).toMatchObject([{ params: { meter: 'input' } }, { params: { meter: 'output' } }])
+  })
+
+  test('conflict if the caller gives both the same key', async () => {
+    const { billing, fakeApi } = setUp({ client })
+    const record = (meter: string) =>
+      settled(billing.recordUsage({ meter, quantity: 3 }, { operationId: 'job-7', idempotencyKey: 'key-7' }))
+    await record('input')
+
+    await expect(record('output')).rejects.toMatchObject({ fields: ['subject'] })
+    expect(fakeApi.ledger.requests).toHaveLength(1)
+  })
+})
