@@ -25,6 +25,8 @@ export class FakeProvider {
   faults: ('reply lost' | Response | undefined)[] = []
   /** The one customer that does not exist. */
   badCustomer = 'nobody'
+  /** An event of this meter stands for any that fails the provider's validation. Polar and Lago have their own rules. */
+  invalidMeter = 'invalid'
   deduplicates = true
   /** How far the provider's clock is behind the client's. */
   clockLagMs = 0
@@ -74,21 +76,24 @@ export class FakeProvider {
     if (provider === 'lago') return respondAsLago(this, events, url.endsWith('/batch'))
 
     const keyOf = this.#keyOf
-    const bad = events.filter((event) => Object.values(event).includes(this.badCustomer))
+    // Only Orb looks a customer up, and only by its own ID. The dialects in src/usage/usage.ts name the sources.
+    const hasUnknownId = (event: Event): boolean => provider === 'orb' && event['customer_id'] === this.badCustomer
+    const bad = events.filter((event) => hasUnknownId(event) || Object.values(event).includes(this.invalidMeter))
     const good = events.filter((event) => !bad.includes(event))
     // OpenMeter decodes the whole request before it ingests an event.
     if ((provider === 'openMeter' || provider === 'konnect') && bad[0])
-      return Response.json({ type: 'about:blank', title: 'Bad Request', detail: 'No customer' }, { status: 400 })
+      return Response.json({ type: 'about:blank', title: 'Bad Request', detail: 'Invalid event' }, { status: 400 })
 
     // For the others, the worst case: the valid events of a rejected batch are counted.
-    for (const event of good) this.store(event)
+    for (const event of good)
+      this.store(event, event['external_customer_id'] ?? event['customer_id'] ?? event['subject'])
     if (provider === 'acme') return Response.json({ accepted: good.map(keyOf), invalid: bad.map(keyOf) })
     if (provider === 'orb') {
-      const failed = bad.map((event) => ({ idempotency_key: keyOf(event), validation_errors: ['No customer'] }))
+      const failed = bad.map((event) => ({ idempotency_key: keyOf(event), validation_errors: ['Invalid event'] }))
       return Response.json({ validation_failed: failed }, { status: bad[0] ? 400 : 200 })
     }
     if (provider === 'konnect') return new Response(null, { status: 202 })
     if (!bad[0]) return new Response(null, { status: provider === 'openMeter' ? 204 : 200 })
-    return Response.json({ message: 'No customer' }, { status: 400 })
+    return Response.json({ message: 'Invalid event' }, { status: 400 })
   }
 }
