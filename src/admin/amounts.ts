@@ -3,6 +3,7 @@ import { decodeRevision, findPaid, isOrderEntry } from '../addons/stripe/order/s
 import { createFieldReader, PRUNED, readRequestedAmounts } from '../core/model/amounts.ts'
 import type { Amounts } from '../core/model/amounts.ts'
 import type { JournalEntry } from '../core/model/entry.ts'
+import { createFingerprint } from '../core/model/fingerprint.ts'
 import type { JsonObject } from '../core/model/json.ts'
 
 /**
@@ -21,7 +22,25 @@ export function readAmounts(entry: JournalEntry): Amounts {
 
 /** @internal For the command line. Reads the entry's customer, which is `null` once the entry has been pruned. */
 export function readCustomer(entry: JournalEntry): string | null {
-  return createFieldReader(entry)('customer')?.toString() ?? null
+  const read = createFieldReader(entry)
+  // A dialect may put a `customer` into the body of credits too.
+  return (read('customer') ?? read(getCustomerField(entry)))?.toString() ?? null
+}
+
+/** @internal Whether the entry's call named this customer. It compares digests, because those outlast pruning. */
+export function isForCustomer(entry: JournalEntry, customer: string): boolean {
+  const digest = createFingerprint({ customer }, ['customer'])['customer']
+  return entry.fingerprint[getCustomerField(entry)] === digest || readCustomer(entry) === customer
+}
+
+/** @internal For the command line. Whether pruning has removed the entry's customer. */
+export function hasLostCustomer(entry: JournalEntry): boolean {
+  return entry.request.body === null && getCustomerField(entry) in entry.fingerprint && readCustomer(entry) === null
+}
+
+/** Only credits name their payer as `account`. In a Stripe order, that field is the seller's connected account. */
+function getCustomerField({ kind }: JournalEntry): string {
+  return kind === 'credits' ? 'account' : 'customer'
 }
 
 /** @internal For the command line. Whether the entry was pruned by an older billonce that did not keep amounts. */

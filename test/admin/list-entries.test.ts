@@ -44,3 +44,17 @@ test('throws if includeRequest is not a boolean', async () => {
   const { list } = await setUpCharge()
   await expect(list({ includeRequest: 'false' } as object)).rejects.toMatchObject({ field: 'includeRequest' })
 })
+
+test.each([undefined, null, '', 7])('rejects the customer %j instead of listing everyone', async (customer) => {
+  const { list } = await setUpCharge()
+
+  await expect(list({ customer: customer as string })).rejects.toMatchObject({ field: 'customer' })
+})
+
+test('takes an ObjectId as the customer, as the calls do', async () => {
+  const { billing, list } = await setUpCharge()
+  const customer = { toHexString: () => 'ab'.repeat(12) } as never
+  await settled(billing.charge({ ...coffee, customer }, { operationId: 'order-2' }))
+
+  expect(await list({ customer })).toMatchObject([{ operationId: 'order-2' }])
+})

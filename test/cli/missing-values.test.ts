@@ -25,6 +25,7 @@ test.each([
   ['acknowledge --all unknown --by ana --why --dry-run', '--why'],
   ['webhooks dismiss stripe evt_1 --by ana --why --dry-run', '--why'],
   ['prune --scope --dry-run', '--scope'],
+  ['list --customer --json', '--customer'],
   ['export -o --bom', '--output'],
   ['--schema --json list', '--schema'],
 ])('rejects %s', async (line, option) => {

@@ -4,7 +4,7 @@
  */
 import { open, rename, rm } from 'node:fs/promises'
 import { basename, dirname, join } from 'node:path'
-import { hasLostAmounts, readCustomer } from 'billonce/admin'
+import { hasLostAmounts, hasLostCustomer, readCustomer } from 'billonce/admin'
 import type { ScanStats } from 'billonce/admin'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { Option } from 'commander'
@@ -30,7 +30,7 @@ interface ExportFlags extends FilterFlags {
   readonly output?: string
   readonly from?: number
   readonly to?: number
-  readonly by: 'named' | 'settled'
+  readonly by: 'named' | 'settled' | 'occurred'
   readonly bom?: true
 }
 
@@ -51,8 +51,8 @@ export function addExportCommand(program: Command, setExitCode: SetExitCode): vo
     )
     .option('--to <date>', 'end time, exclusive', parseDateArg)
     .addOption(
-      new Option('--by <time>', 'compare --from and --to with when an entry was created (named) or settled')
-        .choices(['named', 'settled'])
+      new Option('--by <time>', 'compare --from and --to with when an entry was created (named), settled or occurred')
+        .choices(['named', 'settled', 'occurred'])
         .default('named'),
     )
     .option('--bom', 'start with a byte order mark, for spreadsheets that need it to read UTF-8')
@@ -61,7 +61,10 @@ export function addExportCommand(program: Command, setExitCode: SetExitCode): vo
       `
 Amounts are in minor units, as they were sent: 1250 is 12.50 EUR. Pruning keeps
 them, but removes the customer, and later whole usage entries. If that affects
-the sums, a warning says so.
+the export, a warning says so.
+
+Most providers bill usage by its occurredAt, so compare it with --by occurred.
+An entry without occurredAt or eventAtMs then counts by its creation.
 
 For Excel and other spreadsheets, write a file that ends in .xlsx. When they open
 a CSV file, they round long IDs, drop leading zeros and read 1-2 as a date.
@@ -144,6 +147,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   const progress = startProgress('exporting', out.json || sink === undefined)
   let count = 0
   let withoutAmounts = 0
+  let withoutCustomer = 0
   let hasMangledNumbers = false
   // The kinds to check for pruned entries. A journal cannot list the kinds that pruning has deleted, so check the
   // built-in kinds and those that it still contains.
@@ -160,6 +164,7 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
       hasMangledNumbers ||=
         format === 'csv' && Object.values(line).some((field) => MANGLED_BY_SPREADSHEETS.test(String(field)))
       if (hasLostAmounts(entry)) withoutAmounts += 1
+      if (hasLostCustomer(entry)) withoutCustomer += 1
 
       batch.push(line)
       count += 1
@@ -190,6 +195,10 @@ async function exportEntries({ store, out, nowMs }: Session, flags: ExportFlags)
   if (withoutAmounts > 0)
     out.warn(
       `The sums are too low: an older version of billonce has pruned the amount or quantity of ${pluralize(withoutAmounts, 'entry')}.`,
+    )
+  if (withoutCustomer > 0 && flags.customer === undefined)
+    out.warn(
+      `Sums by customer are too low: prune has removed the customer of ${pluralize(withoutCustomer, 'entry')}. --customer still finds them.`,
     )
   for (const kind of kinds) {
     const removedUntilMs = await findLastRemovedMs(store, kind)
@@ -232,7 +241,8 @@ async function* toSheetRows(
 }
 
 function isInDateRange(entry: JournalEntry, { from: fromMs, to: toMs, by }: ExportFlags): boolean {
-  const atMs = by === 'named' ? entry.namedAtMs : 'settledAtMs' in entry ? entry.settledAtMs : null
+  const settled = 'settledAtMs' in entry ? entry.settledAtMs : null
+  const atMs = { named: entry.namedAtMs, settled, occurred: entry.eventAtMs ?? entry.namedAtMs }[by]
   if (fromMs === undefined && toMs === undefined) return true
   return atMs !== null && (fromMs === undefined || atMs >= fromMs) && (toMs === undefined || atMs < toMs)
 }

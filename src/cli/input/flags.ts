@@ -20,6 +20,7 @@ export interface EntryFilter extends GroupFilter {
   readonly kind?: string | undefined
   readonly states?: readonly ShownState[] | undefined
   readonly operation?: string | undefined
+  readonly customer?: string | undefined
   readonly olderThanMs?: number | undefined
 }
 
@@ -29,6 +30,7 @@ export interface FilterFlags {
   readonly kind?: string
   readonly state?: readonly ShownState[]
   readonly operation?: string
+  readonly customer?: string
   readonly olderThan?: number
 }
 
@@ -37,11 +39,19 @@ export function addFilterFlags(command: Command): Command {
     .option('--kind <kind>', 'charge, usage, credits, or a kind of your own')
     .option('--state <states>', `one or more, separated by commas: ${SHOWN_STATES.join(', ')}`, parseStatesArg)
     .option('--operation <id>', 'only this operationId')
+    .option('--customer <id>', 'only this customer, or this account of credits', parseCustomerArg)
     .option('--older-than <duration>', 'only entries older than this, such as 90s, 15m, 2h, 3d or 1w', parseDurationArg)
 }
 
-export function toEntryFilter({ endpoint, scope, kind, state, operation, olderThan }: FilterFlags): EntryFilter {
-  return { endpoint, scope, kind, states: state, operation, olderThanMs: olderThan }
+/** An unset shell variable would otherwise report that the customer has no entries. */
+function parseCustomerArg(id: string): string {
+  if (id === '') throw new InvalidArgumentError('The ID must not be empty.')
+  return id
+}
+
+export function toEntryFilter(flags: FilterFlags): EntryFilter {
+  const { endpoint, scope, kind, state, operation, customer, olderThan } = flags
+  return { endpoint, scope, kind, states: state, operation, customer, olderThanMs: olderThan }
 }
 
 export type AlertFlags = Pick<FilterFlags, 'endpoint' | 'scope' | 'olderThan'>

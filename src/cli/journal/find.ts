@@ -1,5 +1,5 @@
 /** Finds the entries that a command's `<ref>` argument or filter flags select. */
-import { isRefundEntry, scanEntries } from 'billonce/admin'
+import { isForCustomer, isRefundEntry, scanEntries } from 'billonce/admin'
 import type { EntryState, ScanStats } from 'billonce/admin'
 import { cleanName } from 'billonce/extend'
 import type { JournalEntry, JournalStore, ListFilter } from 'billonce/extend'
@@ -136,7 +136,7 @@ interface SplitFilter {
 
 /** The one place that gives the filter flags their meaning, whether a command scans or reads only the first entries. */
 export function splitFilter(filter: EntryFilter, nowMs: number): SplitFilter {
-  const { endpoint, scope, kind, states, operation, olderThanMs } = filter
+  const { endpoint, scope, kind, states, operation, customer, olderThanMs } = filter
   // `contradicted` is not a stored state, and an entry in any state can be contradicted. So if it is requested, query
   // all states.
   const storedStates = states?.includes('contradicted')
@@ -144,6 +144,7 @@ export function splitFilter(filter: EntryFilter, nowMs: number): SplitFilter {
     : states?.filter((state): state is EntryState => state !== 'contradicted')
   const checks: ((entry: JournalEntry) => boolean)[] = []
   if (olderThanMs !== undefined) checks.push((entry) => entry.namedAtMs <= nowMs - olderThanMs)
+  if (customer !== undefined) checks.push((entry) => isForCustomer(entry, customer))
   return {
     query: { endpoint, scope, kind, operationId: operation, states: storedStates },
     isMatch: (entry) => (!states || states.includes(getShownState(entry))) && checks.every((check) => check(entry)),

@@ -8,7 +8,12 @@ import { storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
 import { findBouncer, newDatabase, startBouncer } from '../../support/postgres.ts'
 import type { Bouncer, PostgresServer } from '../../support/postgres.ts'
-import { testAcceptedAlerts, testAtomicRemoval, testListingOrder } from '../../core/journal/own-cases.ts'
+import {
+  testAcceptedAlerts,
+  testAtomicRemoval,
+  testCustomerFilter,
+  testListingOrder,
+} from '../../core/journal/own-cases.ts'
 
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
 
@@ -66,6 +71,7 @@ describe('postgresJournal', () => {
   for (const { name, run } of storeSuite(() => placeAt(() => server.url))) test(`${name}`, run)
   testListingOrder(() => placeAt(() => server.url))
   testAcceptedAlerts(() => placeAt(() => server.url))
+  testCustomerFilter(() => placeAt(() => server.url))
   testAtomicRemoval(() => placeAt(() => server.url))
 })
 

@@ -4,7 +4,7 @@ import { describe, test } from 'vitest'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
 import { storeSuite } from '../../../src/testing/store-suite.ts'
 import { newName, openRaw } from './indexeddb-support.ts'
-import { testAcceptedAlerts, testAtomicRemoval, testListingOrder } from './own-cases.ts'
+import { testAcceptedAlerts, testAtomicRemoval, testCustomerFilter, testListingOrder } from './own-cases.ts'
 
 describe('indexedDbJournal', () => {
   const createPlace = (): StorePlace => {
@@ -33,5 +33,6 @@ describe('indexedDbJournal', () => {
   for (const { name, run } of storeSuite(createPlace)) test(`${name}`, run)
   testListingOrder(createPlace)
   testAcceptedAlerts(createPlace)
+  testCustomerFilter(createPlace)
   testAtomicRemoval(createPlace)
 })

@@ -1,7 +1,8 @@
 /** What our journals guarantee beyond `storeSuite`, which must not get stricter for other people's journals. */
 import { createBillingClient, standard } from 'billonce'
-import { acknowledgeAlert, findAlerts } from 'billonce/admin'
+import { acknowledgeAlert, findAlerts, listEntries, prune } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
+import { createFakeApi } from 'billonce/testing'
 import { expect, onTestFinished, test } from 'vitest'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
@@ -107,5 +108,31 @@ export function testAcceptedAlerts(createPlace: CreatePlace): void {
       await poll({ id, status: 'succeeded', amount: 5030 })
       expect(await listAlerts()).toEqual([])
     }
+  })
+}
+
+export function testCustomerFilter(createPlace: CreatePlace): void {
+  test("lists one customer's entries, also after pruning", async () => {
+    const [journal] = await openTwice(createPlace)
+    const { fetch } = createFakeApi()
+    const billing = createBillingClient({ baseUrl: 'https://billing.test', scope: 'shop/customers', journal, fetch })
+    onTestFinished(() => billing.close())
+    for (const customer of ['cus_1', 'cus_10', undefined]) {
+      const options = { operationId: customer ?? 'guest' }
+      await billing.charge({ amount: 5000, currency: 'usd', customer }, options)
+      await billing.recordUsage({ meter: 'pages', quantity: 1, customer }, options)
+      await billing.consumeCredits({ amount: 1, account: customer }, options)
+    }
+    async function list() {
+      const views = []
+      for await (const view of listEntries(billing, { customer: 'cus_1', includeRequest: true })) views.push(view)
+      return views
+    }
+    const expected = ['charge', 'usage', 'credits'].map((kind) => ({ kind, operationId: 'cus_1' }))
+
+    expect(await list()).toMatchObject(expected)
+    // An entry that was settled in this millisecond may need a second run.
+    while ((await list()).some(({ request }) => request?.body)) await prune(billing, { bodiesAfterMs: 0 })
+    expect(await list()).toMatchObject(expected)
   })
 }

@@ -15,7 +15,7 @@ import { removeTree } from '../../support/files.ts'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createFakeCapacitor, createFakeExpo } from './phone-sqlite.ts'
 import { createSqlPlace } from './sql-support.ts'
-import { testAcceptedAlerts, testAtomicRemoval, testListingOrder } from './own-cases.ts'
+import { testAcceptedAlerts, testAtomicRemoval, testCustomerFilter, testListingOrder } from './own-cases.ts'
 
 const folder = mkdtempSync(join(fastTmpdir(), 'billonce-sql-'))
 afterAll(() => removeTree(folder))
@@ -57,6 +57,7 @@ describe.each(Object.entries(drivers))('on %s', (_, createDriver) => {
   )
   testListingOrder(() => createSqlPlace(driver))
   testAcceptedAlerts(() => createSqlPlace(driver))
+  testCustomerFilter(() => createSqlPlace(driver))
   testAtomicRemoval(() => createSqlPlace(driver))
 })
 

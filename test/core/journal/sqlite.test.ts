@@ -13,7 +13,7 @@ import type { StorePlace } from '../../../src/testing/store-suite.ts'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 import { removeTree } from '../../support/files.ts'
 import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
-import { testAcceptedAlerts, testAtomicRemoval, testListingOrder } from './own-cases.ts'
+import { testAcceptedAlerts, testAtomicRemoval, testCustomerFilter, testListingOrder } from './own-cases.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
 vi.setConfig({ testTimeout: 120_000, hookTimeout: 60_000 })
@@ -44,6 +44,7 @@ describe('sqliteJournal', () => {
   for (const { name, run } of storeSuite(createPlace)) test(`${name}`, run)
   testListingOrder(createPlace)
   testAcceptedAlerts(createPlace)
+  testCustomerFilter(createPlace)
   testAtomicRemoval(createPlace)
 })
 
