@@ -13,8 +13,8 @@ export interface CredentialsRequest {
   /** The number of the upcoming attempt, starting at 1. */
   readonly attempt: number
   /**
-   * The HTTP status of the previous response, such as 401 when a token expired. Absent at the first attempt and after a
-   * lost response.
+   * The HTTP status of the previous response, such as 401 or 403 when a token expired. Absent at the first attempt and
+   * after a lost response.
    */
   readonly previousStatus?: number
 }
