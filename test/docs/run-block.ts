@@ -7,12 +7,15 @@ import { transpile } from './transpile.ts'
  * Runs the block that contains `marker`, with `scope` in place of its imports, and returns the expression `result`.
  * The blocks of several markers run as one module, and may come from several pages. The blocks of a source file are
  * its `@example`s.
+ *
+ * @param edit makes the changes that a page describes in words
  */
 export async function runBlock<T>(
   path: string | readonly string[],
   marker: string | readonly string[],
   scope: object,
   result: string,
+  edit: (code: string) => string = (code) => code,
 ): Promise<T> {
   const texts = [path].flat().map(textOf)
   const fenced = ['ts', 'js'].flatMap((language) => texts.flatMap((text) => blocksOf(text, language)))
@@ -22,7 +25,7 @@ export async function runBlock<T>(
     if (!block) throw new Error(`${String(path)} has no block with ${text}.`)
     return block.code.replace(/^(?:import .*$|export )/gm, '')
   })
-  const code = transpile(sources.join('\n'), { target: ts.ScriptTarget.ES2022 })
+  const code = transpile(edit(sources.join('\n')), { target: ts.ScriptTarget.ES2022 })
   // oxlint-disable-next-line typescript/no-implied-eval -- the code is the manual's
   const run = new Function(...Object.keys(scope), `return (async () => {${code}; return ${result}})()`)
   return (await run(...Object.values(scope))) as T
