@@ -1,0 +1,42 @@
+/** Charges the order on its command line. It has no code for crashes, and does the same on every start. */
+import { apiDialect, createBillingClient } from 'billonce'
+
+const billing = createBillingClient({
+  baseUrl: process.env['BILLING_URL'] ?? '',
+  scope: 'shop/test', // never change it: it is part of every key
+  credentials: { authorization: `Bearer ${process.env['BILLING_TOKEN']}` },
+  dialect: apiDialect({
+    name: 'shop',
+    key: { header: 'Idempotency-Key' },
+    writes: {
+      charge: {
+        path: '/v1/charges',
+        read: ({ json: { status, id, amount, currency } }) =>
+          status === 'succeeded' ? { status, id, amount, currency } : undefined,
+      },
+    },
+  }),
+  onSettled: {
+    // A real handler must be safe to repeat, because a crash can make it run again.
+    charge(outcome) {
+      const { status, operationId } = outcome
+      if (status === 'succeeded') console.log(`worker  ships ${operationId}`)
+      // A server can charge the card and then respond with 400, so a real worker notifies its team here.
+      else if (status === 'rejected' && outcome.rejection.kind === 'invalid')
+        console.error(`worker  ${operationId} may be paid. Look it up.`)
+      else console.log(`worker  ${operationId} is not paid`)
+    },
+  },
+})
+
+// Finishes what an earlier run has left open. A worker that keeps running calls start() instead.
+await billing.resume()
+
+const orderId = process.argv[2]
+if (orderId) {
+  console.log(`worker  charges ${orderId}`)
+  const outcome = await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: orderId })
+  console.log(`worker  the call returns ${outcome.status}`)
+}
+
+await billing.close()

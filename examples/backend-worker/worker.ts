@@ -1,0 +1,58 @@
+/**
+ * Bills finished jobs, as metered usage or from prepaid credits. Run it every few minutes: with the same journal, a
+ * rerun bills no job twice. It exits with 1 while a job is unbilled, so have your scheduler tell a person.
+ */
+import { createBillingClient, OperationConflictError } from 'billonce'
+import type { Outcome } from 'billonce'
+import { findAlerts } from 'billonce/admin'
+import { finishedJobs } from './jobs.ts'
+import type { Job } from './jobs.ts'
+
+// This API uses billonce's own format. For another one, add a dialect, as in ../own-api/client.ts.
+const billing = createBillingClient({
+  baseUrl: process.env['BILLING_URL'] ?? '',
+  scope: 'acme/test', // never change it: it is part of every key
+  credentials: { authorization: `Bearer ${process.env['BILLING_TOKEN']}` },
+  // Promises that only this journal sends these IDs, so jobs that are older than 23 hours are billed too. Keep the
+  // journal on a persistent disk. If it is lost, or another machine has its own, a rerun can bill twice.
+  operationIds: 'local',
+  onSettled: { usage: saveResult, credits: saveResult },
+})
+
+for (const job of finishedJobs) {
+  try {
+    await queueJob(job)
+  } catch (error) {
+    // The job has changed since it was queued. That must not leave the remaining jobs unbilled.
+    if (!(error instanceof OperationConflictError)) throw error
+    reportProblem(`${job.id}: ${error.message}`)
+  }
+}
+
+// Sends what is waiting, also from earlier runs. A worker that keeps running calls start() instead.
+await billing.resume({ timeLimitMs: 60_000 })
+
+// With `olderThanMs: 0`, a job that is still waiting counts too.
+const alerts = await findAlerts(billing, { olderThanMs: 0 })
+if (alerts.length > 0) reportProblem(`Billing alerts: ${alerts.length}. Run: npx billonce alerts --older-than 0s`)
+
+await billing.close()
+
+/** With `background`, the call returns once its request is stored, and a later rejection raises an alert. */
+async function queueJob({ id, customer, plan, pages, endedAt }: Job): Promise<void> {
+  const options = { operationId: `export:${id}`, background: true } as const
+
+  // Use the plan that is stored with the job. Usage and credits have separate keys, so a new plan would bill it again.
+  if (plan === 'prepaid') await billing.consumeCredits({ amount: pages, account: customer }, options)
+  else await billing.recordUsage({ meter: 'pages', quantity: pages, customer, occurredAt: endedAt }, options)
+}
+
+/** Update the job's row here. This can run again after a crash, so it must be safe to repeat. */
+function saveResult({ operationId, status }: Outcome): void {
+  console.log(`worker  ${operationId} ${status}`)
+}
+
+function reportProblem(message: string): void {
+  console.error(message)
+  process.exitCode = 1
+}

@@ -1,0 +1,29 @@
+/** Refunds 5.00 EUR with Stripe's official SDK. Its arguments are your own ID of the refund, and the PaymentIntent. */
+import { journaledFetch, stripeApi } from 'billonce/fetch'
+import Stripe from 'stripe'
+
+const [refundId, paymentId] = process.argv.slice(2)
+const { STRIPE_SECRET_KEY: secretKey, STRIPE_URL: baseUrl } = process.env
+if (!refundId || !paymentId || !secretKey || !baseUrl)
+  throw new Error('Pass both IDs, and set STRIPE_SECRET_KEY and STRIPE_URL.')
+
+const { fetch, billing } = journaledFetch({
+  api: stripeApi({ baseUrl }),
+  scope: 'shop/test',
+  credentials: { authorization: `Bearer ${secretKey}` },
+})
+
+const { hostname, port, protocol } = new URL(baseUrl)
+const stripe = new Stripe(secretKey, {
+  httpClient: Stripe.createFetchHttpClient(fetch),
+  // Only a fake Stripe needs these three.
+  host: hostname,
+  port,
+  protocol: protocol === 'http:' ? 'http' : 'https',
+})
+
+console.log(`worker  sends ${refundId}`)
+const refund = await stripe.refunds.create({ payment_intent: paymentId, amount: 500 }, { idempotencyKey: refundId })
+console.log(`worker  ${refund.id} ${refund.status}`)
+
+await billing.close()
