@@ -22,22 +22,22 @@ export function runWrite(file: JournalFile, task: WriteTask): unknown {
 }
 
 function insert(file: JournalFile, { row, seen }: Tasks['insert']['ask']): readonly Stored[] | null {
-  const [endpoint, key, , , , , , scope, kind, subject, operationId] = row
+  const [endpoint, key, _version, _state, _prunableFromMs, _isLean, _text, scope, kind, subject, operationId] = row
   const name = [operationId, kind, scope, subject]
   const isNew = seen.length === 0 && !file.statement(OPERATION_EXISTS).get(...name)
   // A separate SELECT and INSERT are faster than INSERT … SELECT, for which SQLite fills a temporary table.
   if (isNew && insertRow(file, row)) return null
+
   const found = file.all(
     `SELECT ${COLUMNS} FROM entries WHERE (${SAME_OPERATION}) OR (key = ? AND endpoint = ?) ORDER BY id`,
     [...name, key, endpoint],
   )
   const isSeen = (candidate: SqliteRow): boolean =>
     seen.some(
-      (expected) =>
-        candidate['endpoint'] === expected[0] &&
-        candidate['key'] === expected[1] &&
-        candidate['version'] === expected[2],
+      ([seenEndpoint, seenKey, seenVersion]) =>
+        candidate['endpoint'] === seenEndpoint && candidate['key'] === seenKey && candidate['version'] === seenVersion,
     )
+
   // Never overwrite an existing entry, even if it is listed in `seen`.
   return found.length === seen.length && found.every(isSeen) && insertRow(file, row) ? null : found.map(toStored)
 }
@@ -66,7 +66,7 @@ function remove(file: JournalFile, { gone }: Tasks['remove']['ask']): boolean {
     const sql = 'SELECT 1 FROM entries WHERE key = ? AND endpoint = ? AND version = ?'
     if (file.all(sql, [key, endpoint, version]).length === 0) return false
   }
-  for (const [endpoint, key, , kind, namedAtMs] of gone) {
+  for (const [endpoint, key, _version, kind, namedAtMs] of gone) {
     file.run('DELETE FROM entries WHERE key = ? AND endpoint = ?', [key, endpoint])
     const sql = `INSERT INTO forgotten VALUES (?, ?)
       ON CONFLICT (kind) DO UPDATE SET named_at_ms = max(named_at_ms, excluded.named_at_ms)`
