@@ -43,6 +43,14 @@ interface WaitingDelivery {
   readonly ended: Promise<void>
 }
 
+/** Whether a delivery may send its entry. */
+export type Admission =
+  | { readonly kind: 'admitted' | 'held' }
+  | { readonly kind: 'undecided'; readonly decision: Promise<Admission> }
+
+const ADMITTED: Admission = { kind: 'admitted' }
+const HELD: Admission = { kind: 'held' }
+
 export class NetworkPause {
   /** Counts the server's responses, so that `resume()` can tell whether to try its held entries again. */
   responses = 0
@@ -137,21 +145,21 @@ export class NetworkPause {
    *
    * @throws {JournalUnavailableError} the journal could not be read
    */
-  admit(delivery: WaitingDelivery): true | Promise<boolean> {
+  admit(delivery: WaitingDelivery): Admission {
     const { entry } = delivery
     const { clock } = this.#context.journal
-    if (entry.state !== 'pending') return true
+    if (entry.state !== 'pending') return ADMITTED
 
     if (isDevice()) {
-      if (!this.#outage && !this.#isOlderThan(this.#respondedAtMs, RESULT_TTL_MS)) return true
+      if (!this.#outage && !this.#isOlderThan(this.#respondedAtMs, RESULT_TTL_MS)) return ADMITTED
     } else {
       // Waiting would not extend the time of a write whose clock is running.
-      if (entry.window.startAtMs !== null || entry.sendBeforeAtMs !== null) return true
+      if (entry.window.startAtMs !== null || entry.sendBeforeAtMs !== null) return ADMITTED
       if (entry.keyed && this.#failedWrites < MAX_FAILED_WRITES && !this.#isOlderThan(this.#respondedAtMs, MINUTE_MS))
-        return true
+        return ADMITTED
       if (!this.#outage) {
         this.#letThroughAtMs = clock.nowMs()
-        if (!this.#goesAlone(entry)) return true
+        if (!this.#goesAlone(entry)) return ADMITTED
       }
     }
 
@@ -166,7 +174,7 @@ export class NetworkPause {
 
     // The delivery gets the error.
     this.#queue = awaitTest().catch(() => {})
-    return deciding.then((decision) => decision !== 'hold')
+    return { kind: 'undecided', decision: deciding.then((decision) => (decision === 'hold' ? HELD : ADMITTED)) }
   }
 
   /** `test` lets this write through, while the others wait for its result. */

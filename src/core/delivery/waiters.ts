@@ -2,7 +2,9 @@
  * Tracks the callers that wait for one delivery. Retries continue as long as at least one of them has attempts and time
  * left.
  */
+import { DeliveryAbortedError, describeOperation, JournalUnavailableError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
+import { toEntryGlimpse } from '../model/entry.ts'
 import type { JournalEntry } from '../model/entry.ts'
 import { raceDeadline, WAIT_ENDED } from '../async.ts'
 import type { Clock } from '../runtime.ts'
@@ -124,4 +126,20 @@ export class Waiters {
       return isWaiting && isWanted(caller)
     })
   }
+}
+
+/** Thrown instead of reporting "not sent" when the journal cannot be read: another client may have sent the entry. */
+export function createJournalTimeoutError(entry: JournalEntry, sentByThisCall: boolean): JournalUnavailableError {
+  const why = 'The journal did not respond in time, so the outcome is not known. Call again to get it.'
+  return new JournalUnavailableError(why, { fault: 'timeout', sentByThisCall, entry: toEntryGlimpse(entry) })
+}
+
+/** Thrown if the caller's signal fires once the entry is stored. */
+export function createAbortedError(
+  entry: JournalEntry,
+  sentByThisCall: boolean,
+  signal: AbortSignal,
+): DeliveryAbortedError {
+  const message = `${describeOperation(entry)} is not canceled, and may still be billed. Only the wait was aborted. Repeat the call to continue it.`
+  return new DeliveryAbortedError(message, { sentByThisCall, entry: toEntryGlimpse(entry), cause: signal.reason })
 }

@@ -1,0 +1,79 @@
+/** Works out what the response to one attempt means for its entry. Stores nothing; delivery.ts does that. */
+import { getCardPauseEndMs } from '../model/card-pause.ts'
+import { isCheckoutTry } from '../model/checkout-try.ts'
+import { getQuietAtMs } from '../model/entry.ts'
+import type { DeliverableEntry, JournalEntry } from '../model/entry.ts'
+import type { EntryEvent } from '../model/entry-event.ts'
+import { getResponseFacts } from '../model/reply.ts'
+import type { Reply } from '../model/reply.ts'
+import { advance } from '../model/transitions.ts'
+import { findBodyFault } from '../billing-api/attempt-hints.ts'
+import type { WriteContext } from './context.ts'
+import { judgeForeignResponse } from './foreign-response.ts'
+
+/** The verdict on a response, and the facts that are stored with it. The `replied` event explains each field. */
+export type ClassifiedResponse = Omit<Extract<EntryEvent, { kind: 'replied' }>, 'kind' | 'timing' | 'claim'>
+
+/** Classifies the response to the entry's latest attempt, or the lack of one. */
+export async function classifyResponse(
+  context: WriteContext,
+  begun: DeliverableEntry,
+  reply: Reply,
+): Promise<ClassifiedResponse> {
+  const { billingApi } = context
+  const classified = billingApi.classify(begun, reply)
+
+  // A response without a receipt may come from a captive portal or a gateway, and not from the billing API.
+  const lacksReceipt = reply.kind === 'http' && classified.kind === 'unclear' && classified.why === 'not-a-receipt'
+  const verdict = (lacksReceipt && (await judgeForeignResponse(context, begun, reply))) || classified
+
+  const is2xxWithoutReceipt = lacksReceipt && reply.status < 300
+  const bodyFault = is2xxWithoutReceipt && findBodyFault(reply)
+
+  return {
+    attempt: begun.attemptsBegun,
+    verdict,
+    facts: { ...getResponseFacts(reply), ...(bodyFault && { bodyFault }) },
+    freesKey: billingApi.findDialect(begun)?.keepsRejections(begun.kind) === false,
+    isUnsent: reply.kind === 'lost' && isIndependentOfEarlierRevisions(begun) && reply.isUnsent,
+    mayBeSentTwice: billingApi.runtime.maySendTwice(),
+  }
+}
+
+/** Returns the entry after the response. If it is still open, the caller has to set its next attempt and lease. */
+export function applyResponse(before: JournalEntry, response: ClassifiedResponse, nowMs: number): JournalEntry {
+  const timing = { nextAttemptAtMs: nowMs, notBeforeMs: 0 }
+  return advance(before, { kind: 'replied', ...response, timing, claim: null }, nowMs)
+}
+
+/**
+ * The wall times that a retry has to wait for, besides its backoff. They apply only to a server that does not store a
+ * rejection under its idempotency key.
+ */
+export function getEarliestRetryTimes(
+  before: JournalEntry,
+  after: DeliverableEntry,
+  { attempt, verdict, freesKey }: ClassifiedResponse,
+  nowMs: number,
+): { quietAtMs?: number; cardPauseEndMs?: number } {
+  if (!freesKey) return {}
+
+  // After a rejection, an earlier attempt that is still in flight could succeed. Delay the next attempt until no earlier
+  // one can still arrive.
+  const isRejected = verdict.kind === 'refused'
+  const quietAtMs = isRejected ? getQuietAtMs(before, attempt) : 0
+
+  // A rejection that is the key's result becomes final at that next attempt. Any other can repeat all day, so pause
+  // before the card is presented again.
+  const willBeFinal = isRejected && verdict.rejection.behindKey
+  return willBeFinal ? { quietAtMs } : { quietAtMs, cardPauseEndMs: getCardPauseEndMs(after, nowMs) }
+}
+
+/**
+ * Whether an unsent request proves that this entry had no effect. A later revision follows one that was sent, which may
+ * have taken effect on a server that deduplicates by operation ID. A checkout's payment attempts are exempt, because
+ * their provider deduplicates by key, and each revision has its own.
+ */
+function isIndependentOfEarlierRevisions(entry: JournalEntry): boolean {
+  return entry.revision === 1 || isCheckoutTry(entry)
+}
