@@ -53,6 +53,8 @@ afterAll(() => {
   vi.unstubAllEnvs()
   for (const name of listGlobals()) if (!globals.has(name)) Reflect.deleteProperty(globalThis, name)
   for (const [name, descriptor] of globals) Reflect.defineProperty(globalThis, name, descriptor)
+  // If a file has played a page, the process would keep a page's ID as the owner of its leases.
+  Reflect.deleteProperty(globalThis, Symbol.for('billonce.owner'))
   for (const timer of timers) clearTimeout(timer)
   for (const name of Object.keys(process.env)) if (!(name in env)) delete process.env[name]
   Object.assign(process.env, env)
