@@ -6,7 +6,7 @@ import { repositoryRoot } from '../support/bundle.ts'
 import { runCompiler } from '../support/compile.ts'
 import { copyTree, removeTree } from '../support/files.ts'
 import { ALL_RELEASES } from '../support/releases.ts'
-import { type Comparison, type Growth, writeComparisons } from './type-comparison.ts'
+import { type Growth, writeComparisons } from './type-comparison.ts'
 
 const GROWTH: Growth = {
   objects: [
@@ -69,8 +69,6 @@ const archives = join(import.meta.dirname, 'data/declarations')
 // Inside the repository, so that the declarations find their dependencies.
 mkdirSync(join(repositoryRoot, '.cache'), { recursive: true })
 const folder = mkdtempSync(join(repositoryRoot, '.cache/types-'))
-let comparisons: Map<string, Comparison>
-let errors: string[]
 
 beforeAll(() => {
   copyTree(join(repositoryRoot, 'package.json'), join(folder, 'package.json'))
@@ -85,15 +83,16 @@ beforeAll(() => {
     join(folder, 'dist'),
   ]
   expect(runCompiler(repositoryRoot, emit)).toEqual([])
-  comparisons = new Map(
-    ALL_RELEASES.flatMap((release) => [
-      ...writeComparisons(join(archives, `${release}.tgz`), join(folder, release), GROWTH),
-    ]),
-  )
+})
+afterAll(() => removeTree(folder))
+
+/** Compiles the comparisons of one release, so that no test or hook gets slower with the next. */
+function findBrokenUses(release: string): { what: string; error: string }[] {
+  const comparisons = writeComparisons(join(archives, `${release}.tgz`), join(folder, release), GROWTH)
   const config = {
     extends: '../../tsconfig.json',
     compilerOptions: { customConditions: [], verbatimModuleSyntax: false },
-    include: ALL_RELEASES.map((release) => `${release}/**/*`),
+    include: [`${release}/**/*`],
   }
   writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify(config))
 
@@ -103,18 +102,18 @@ beforeAll(() => {
   // One such name in 0.15.0 is an internal field, in a file that no public declaration imports.
   const isAboutParameterName = (error: string): boolean =>
     error.includes('error TS2842') || error.startsWith('0.15.0/dist/core/model/advice.ts(5,69)')
-  errors = reported.filter((error) => !isAboutParameterName(error))
-})
-afterAll(() => removeTree(folder))
 
-test.each(ALL_RELEASES)('every export of %s works as argument, as result and as typeof', (release) => {
-  const others = ALL_RELEASES.filter((one) => one !== release)
-  const broken = errors
-    .filter((error) => !others.some((other) => error.startsWith(other)))
+  return reported
+    .filter((error) => !isAboutParameterName(error))
     .map((error) => {
       const comparison = comparisons.get(error.slice(0, error.indexOf(',')))
       return { what: comparison ? `${comparison.name} as ${comparison.use}` : 'the declarations', error }
     })
+}
+
+test.each(ALL_RELEASES)('every export of %s works as argument, as result and as typeof', (release) => {
+  const broken = findBrokenUses(release)
+
   const superseded = SUPERSEDED[release] ?? []
   const news = new Map(broken.filter(({ what }) => !superseded.includes(what)).map(({ what, error }) => [what, error]))
   expect([...news].map(([what, error]) => `${what}: ${error.trim()}`).join('\n')).toBe('')
