@@ -1,4 +1,5 @@
 /** The previous release reads what alerts and pruning add to an entry. */
+// @module-tag long
 import { acknowledgeAlert, findAlerts, prune } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import { beforeAll, describe, expect, test } from 'vitest'

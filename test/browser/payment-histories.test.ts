@@ -3,7 +3,7 @@ import type { PaymentState } from 'billonce/browser'
 import { expect, test, vi } from 'vitest'
 import { cloneAndKeep } from '../support/clone.ts'
 import { chairs, openShop, order } from '../addons/stripe/shop.ts'
-import { isLong } from '../support/length.ts'
+import { casesOfRun, isLong } from '../support/length.ts'
 import { listSeeds, printReplayOnFailure } from '../support/replay.ts'
 import { seeded } from '../support/seeded.ts'
 import { flushPending, virtualTime } from '../support/world.ts'
@@ -122,7 +122,10 @@ async function runHistory(seed: number): Promise<void> {
   for (const tab of tabs) tab.close()
 }
 
-test.for([1, 2, 3, 4, 5])('never shows a payment state that disagrees with Stripe (pinned seed %i)', runHistory)
+test.for(casesOfRun([1, 2, 3, 4, 5], 2))(
+  'never shows a payment state that disagrees with Stripe (pinned seed %i)',
+  runHistory,
+)
 test.for(listSeeds(isLong ? 100 : 20))(
   'never shows a payment state that disagrees with Stripe (random seed %i)',
   { tags: ['long', 'seeded'] },

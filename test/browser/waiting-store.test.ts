@@ -528,7 +528,7 @@ describe('polling', () => {
 })
 
 describe('a large journal', () => {
-  test('shows open writes and new sales before the history, and reads that only once', async () => {
+  test('shows open writes and new sales before the history, and reads that only once', { tags: 'full' }, async () => {
     const { billing, journal, fakeApi, disk } = observe()
     await seed(journal, 'booked', 5000)
     await seed(journal, 'unsent', 1000)
@@ -590,24 +590,28 @@ describe('a large journal', () => {
     expect(rows()).toEqual(['a stuck'])
   })
 
-  test('sending a backlog takes few more journal calls with a listener, and few notifications', async () => {
-    async function send(hasListener: boolean) {
-      const { billing, journal, fakeApi, disk } = observe()
-      await seed(journal, 'unsent', 300)
-      fakeApi.faults.add(delay(20))
-      const list = hasListener ? watch(billing) : undefined
+  test(
+    'sending a backlog takes few more journal calls with a listener, and few notifications',
+    { tags: 'full' },
+    async () => {
+      async function send(hasListener: boolean) {
+        const { billing, journal, fakeApi, disk } = observe()
+        await seed(journal, 'unsent', 300)
+        fakeApi.faults.add(delay(20))
+        const list = hasListener ? watch(billing) : undefined
 
-      disk.calls = 0
-      await settled(billing.resume())
-      await advanceTime(500)
-      expect(fakeApi.ledger.effects).toHaveLength(300)
-      return { calls: disk.calls, list }
-    }
+        disk.calls = 0
+        await settled(billing.resume())
+        await advanceTime(500)
+        expect(fakeApi.ledger.effects).toHaveLength(300)
+        return { calls: disk.calls, list }
+      }
 
-    const alone = await send(false)
-    const { calls, list } = await send(true)
-    expect(calls).toBeLessThan(alone.calls * 1.05)
-    expect(list?.rows()).toEqual([])
-    expect(list?.states.length).toBeLessThan(30)
-  })
+      const alone = await send(false)
+      const { calls, list } = await send(true)
+      expect(calls).toBeLessThan(alone.calls * 1.05)
+      expect(list?.rows()).toEqual([])
+      expect(list?.states.length).toBeLessThan(30)
+    },
+  )
 })

@@ -1,4 +1,5 @@
 /** Under zone.js, Angular is stable only while its zone has no pending timer. */
+// @module-tag long
 import { execFileSync } from 'node:child_process'
 import { build } from 'esbuild'
 import { expect, test } from 'vitest'

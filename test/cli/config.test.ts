@@ -28,13 +28,13 @@ test('finds the alerts of a promise in exports.default', async () => {
   expect(result).toMatchObject({ code: 1, stdout: expect.stringContaining('order-twice'), stderr: '' })
 })
 
-test('warns about an empty journal, and exits with 0', async () => {
+test('warns about an empty journal, and exits with 0', { tags: 'full' }, async () => {
   const { code, stderr } = await run('module.exports = { journal }', ['alerts', '--json'], emptyPath)
   expect(code).toBe(0)
   expect(jsonLines(stderr)).toEqual([{ warning: expect.stringContaining('config module is empty') }])
 })
 
-test('keeps console output out of the CSV, also after the module has loaded', async () => {
+test('keeps console output out of the CSV, also after the module has loaded', { tags: 'full' }, async () => {
   const source = `console.log('connected')
     const close = journal.close.bind(journal)
     journal.close = () => (console.info('closing'), close())

@@ -90,23 +90,28 @@ test.each(casesOfRun(['list', 'list --wide', 'export', 'export --bom', 'export -
 
 const withKeys = (input: string): string => input.replace('$1', keys[0]!).replace('$2', keys[1]!)
 
-test.each([
-  ['quoted keys', `"$1",\n'$2'`],
-  ['a header', '"Key"\r$1\r$2'],
-  ['a column of operation IDs', 'operation_id\njob-1\njob-2'],
-  ['a spreadsheet with semicolons', 'sep=;\r\nNote;Key\r\n"a;""b"";c";$1\r\n;\r\njob-3;"$2"\r\n'],
-  ['two tables with tabs and empty cells', 'n\tkey\tnote\n\t$1\t\nn\tkey\tnote\n5"\t$2\tok'],
-  ['a note of several lines', 'key,note\n$1,"unlike\njob-3, which was billed"\n$2,"ok\n"'],
-  ['two exports with byte order marks', '\uFEFFkind,key\nusage,$1\n\uFEFFkind,key\nusage,$2'],
-  ['two tables of list', 'STATE  KIND  KEY\nunknown  usage  $1\nSTATE  KIND  AGE  KEY\nunknown  usage  1h  $2'],
-  ['a table copied from a chat', '```text\nSTATE \u00A0KIND \u00A0KEY\nunknown \u00A0$1\nunknown\u00A0 $2\n```'],
-  ['keys that grep has coloured', '\u001B[31m$1\u001B[0m\n$2'],
-  ['a title above the header', 'Outage in May;\n"Exported by Ana, support"\n\namount;key\n450;$1\n450;$2'],
-  ['a title above a single column', 'Outage in May\nkey\n$1\n$2'],
-  ['spaces around quoted cells', 'key, note\n"$1" , "a, b"\n\'$2\', ok'],
-  ['a note that reads like a header', 'key,note\n$1,key\n$2,ok'],
-  ['rows without an endpoint', 'key,endpoint\n$1,\n$2,'],
-])('reads %s', async (_, input) => {
+test.each(
+  casesOfRun(
+    [
+      ['quoted keys', `"$1",\n'$2'`],
+      ['a header', '"Key"\r$1\r$2'],
+      ['a column of operation IDs', 'operation_id\njob-1\njob-2'],
+      ['a spreadsheet with semicolons', 'sep=;\r\nNote;Key\r\n"a;""b"";c";$1\r\n;\r\njob-3;"$2"\r\n'],
+      ['two tables with tabs and empty cells', 'n\tkey\tnote\n\t$1\t\nn\tkey\tnote\n5"\t$2\tok'],
+      ['a note of several lines', 'key,note\n$1,"unlike\njob-3, which was billed"\n$2,"ok\n"'],
+      ['two exports with byte order marks', '\uFEFFkind,key\nusage,$1\n\uFEFFkind,key\nusage,$2'],
+      ['two tables of list', 'STATE  KIND  KEY\nunknown  usage  $1\nSTATE  KIND  AGE  KEY\nunknown  usage  1h  $2'],
+      ['a table copied from a chat', '```text\nSTATE \u00A0KIND \u00A0KEY\nunknown \u00A0$1\nunknown\u00A0 $2\n```'],
+      ['keys that grep has coloured', '\u001B[31m$1\u001B[0m\n$2'],
+      ['a title above the header', 'Outage in May;\n"Exported by Ana, support"\n\namount;key\n450;$1\n450;$2'],
+      ['a title above a single column', 'Outage in May\nkey\n$1\n$2'],
+      ['spaces around quoted cells', 'key, note\n"$1" , "a, b"\n\'$2\', ok'],
+      ['a note that reads like a header', 'key,note\n$1,key\n$2,ok'],
+      ['rows without an endpoint', 'key,endpoint\n$1,\n$2,'],
+    ],
+    3,
+  ),
+)('reads %s', async (_, input) => {
   expect(await run(['evidence', '-', ...notApplied], withKeys(input))).toMatchObject({ code: 0 })
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
 })

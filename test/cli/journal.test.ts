@@ -6,6 +6,7 @@ import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
+import { casesOfRun } from '../support/length.ts'
 import { billonce, copyFolder, createEnvironment, fromSource, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 import type { Folder } from './cli.ts'
 
@@ -84,7 +85,7 @@ describe('an unusable journal file', () => {
       },
     ],
   }
-  test.each(Object.keys(spoil))('exits with 3 and leaves the file unchanged: %s', async (name) => {
+  test.each(casesOfRun(Object.keys(spoil)))('exits with 3 and leaves the file unchanged: %s', async (name) => {
     const [fault, how] = spoil[name]!
     const path = folder.file('journal.sqlite')
     how(path)

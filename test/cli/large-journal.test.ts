@@ -1,4 +1,5 @@
 /** `list` must read only a small part of a large journal. */
+// @module-tag full
 import { DatabaseSync } from 'node:sqlite'
 import type { SQLInputValue } from 'node:sqlite'
 import type { JournalStore, ListFilter, Page } from 'billonce/extend'

@@ -9,9 +9,13 @@ import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 
 import manifest from '../../package.json' with { type: 'json' }
 import { readInvocation } from '../../src/cli/explain/invocation.ts'
 import { installPackage } from '../support/installed-package.ts'
+import { casesOfRun } from '../support/length.ts'
 import { isWindows } from '../support/platform.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { billonce, createEnvironment, jsonLines, listPrintedCommands, makeJournal, temporaryFolder } from './cli.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
+
+inlineSqliteThread()
 
 const folder = temporaryFolder()
 const journal = folder.file('journal.sqlite')
@@ -20,13 +24,15 @@ const show = ['show', 'order-recorded', '--journal', journal]
 beforeAll(() => makeJournal(journal))
 afterAll(() => folder.remove())
 
-test.each([
-  ['npm/11.0.0 node/v24.0.0', 'npx billonce evidence'],
-  ['pnpm/10.0.0 npm/?', 'pnpm exec billonce evidence'],
-  ['yarn/1.22.0 npm/?', 'yarn billonce evidence'],
-  ['bun/1.3.0 npm/?', 'node'],
-  ['', 'billonce evidence'],
-])('under "%s", a command starts with %s', async (agent, start) => {
+test.each(
+  casesOfRun([
+    ['npm/11.0.0 node/v24.0.0', 'npx billonce evidence'],
+    ['pnpm/10.0.0 npm/?', 'pnpm exec billonce evidence'],
+    ['yarn/1.22.0 npm/?', 'yarn billonce evidence'],
+    ['bun/1.3.0 npm/?', 'node'],
+    ['', 'billonce evidence'],
+  ]),
+)('under "%s", a command starts with %s', async (agent, start) => {
   const { stdout } = await billonce(show, { env: { npm_config_user_agent: agent } })
   expect(stdout).toContain(`\n    ${start} `)
 })

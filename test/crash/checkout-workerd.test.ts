@@ -1,4 +1,5 @@
 /** `checkoutRoutes` and its client at module level in real workerd, where no request may await another's promise. */
+// @module-tag full
 import { expect, onTestFinished, test } from 'vitest'
 import { bundleWorker, startWorker } from '../support/workerd.ts'
 import { createRequests, SOON, startProvider } from './checkout-setup.ts'

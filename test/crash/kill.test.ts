@@ -13,7 +13,7 @@ import type { Receiver } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { removeTree } from '../support/files.ts'
-import { isFull } from '../support/length.ts'
+import { casesOfRun, isFull } from '../support/length.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 import { SELF_KILL_SIGNAL } from '../support/platform.ts'
 
@@ -105,14 +105,16 @@ test.each(momentsOfRun)('applies each operation once after the worker dies at %s
 })
 
 // The first update stores the receipt, and the second that the handler is done.
-test.each([
-  ['fetch:1:after', 1],
-  ['replace:1:after', 1],
-  ['handler:1:before', 1],
-  ['handler:1:after', 2],
-  ['replace:2:before', 2],
-  ['replace:2:after', 1],
-])('runs the handler after the worker dies at %s, although nobody calls again', async (dieAt, runs) => {
+test.each(
+  casesOfRun([
+    ['fetch:1:after', 1],
+    ['replace:1:after', 1],
+    ['handler:1:before', 1],
+    ['handler:1:after', 2],
+    ['replace:2:before', 2],
+    ['replace:2:after', 1],
+  ]),
+)('runs the handler after the worker dies at %s, although nobody calls again', async (dieAt, runs) => {
   const fakeApi = createFakeApi()
   await using server = await startServer(fakeApi)
   expect(await work(server.url, 1, { dieAt, hasHandler: true })).toEqual({ isDone: false, signal: SELF_KILL_SIGNAL })

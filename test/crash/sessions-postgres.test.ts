@@ -1,4 +1,5 @@
 /** Two server processes hand out a provider's payment sessions, and share a journal in PostgreSQL. */
+// @module-tag full
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { casesOfRun, isFull } from '../support/length.ts'

@@ -8,6 +8,7 @@ import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
 import { removeTree } from '../support/files.ts'
+import { casesOfRun } from '../support/length.ts'
 import { bundleProgram, nodeArguments } from '../support/node-program.ts'
 
 const canTrace = spawnSync('strace', ['-o', '/dev/null', 'true']).status === 0
@@ -37,7 +38,7 @@ async function traceCharges(kind: string): Promise<string[][]> {
   )
 }
 
-test.skipIf(!canTrace).each(['libsql', 'expo', 'capacitor'])(
+test.skipIf(!canTrace).each(casesOfRun(['libsql', 'expo', 'capacitor']))(
   '%s flushes the folder before each request, also on a reopened connection',
   async (kind) => {
     const commit = ['unlink ./app.db-journal', 'sync .']
@@ -45,8 +46,12 @@ test.skipIf(!canTrace).each(['libsql', 'expo', 'capacitor'])(
   },
 )
 
-test.skipIf(!canTrace)('a shared libSQL pool in WAL mode flushes a write that missed the pragma', async () => {
-  // A connection's first flush of the log is followed by one of the folder.
-  const lastCalls = (await traceCharges('shared-libsql')).map((calls) => calls.findLast((call) => call !== 'sync .'))
-  expect(lastCalls).toEqual(['sync ./app.db-wal', 'sync ./app.db-wal', 'sync ./app.db-wal'])
-})
+test.skipIf(!canTrace)(
+  'a shared libSQL pool in WAL mode flushes a write that missed the pragma',
+  { tags: 'full' },
+  async () => {
+    // A connection's first flush of the log is followed by one of the folder.
+    const lastCalls = (await traceCharges('shared-libsql')).map((calls) => calls.findLast((call) => call !== 'sync .'))
+    expect(lastCalls).toEqual(['sync ./app.db-wal', 'sync ./app.db-wal', 'sync ./app.db-wal'])
+  },
+)

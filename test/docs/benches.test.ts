@@ -1,4 +1,5 @@
 /** Runs every benchmark briefly to check that it works and its result is correct. Timings are ignored. */
+// @module-tag long
 import { execFile } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'

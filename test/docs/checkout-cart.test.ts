@@ -9,6 +9,7 @@ import { mongo, Mongoose } from 'mongoose'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { DAY_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { casesOfRun } from '../support/length.ts'
 import { newMongoUrl } from '../support/mongodb.ts'
 import type { MongoServer } from '../support/mongodb.ts'
 import { newDatabase } from '../support/postgres.ts'
@@ -57,12 +58,14 @@ beforeEach(() => {
   })
 })
 
-describe.for([
-  { name: 'a hosted page', openShop: () => openSessionShop(), cancels: false },
-  { name: 'a pop-up', openShop: () => openSessionShop(new FakeRazorpay()), cancels: false },
-  { name: 'Stripe', openShop: () => openStripeShop(), cancels: true },
-])('with $name', ({ name, openShop, cancels }) => {
-  test.for(CHANGES)('an old tab starts no payment after %s, and never says paid', async ([, terms]) => {
+describe.for(
+  casesOfRun([
+    { name: 'a hosted page', openShop: () => openSessionShop(), cancels: false },
+    { name: 'a pop-up', openShop: () => openSessionShop(new FakeRazorpay()), cancels: false },
+    { name: 'Stripe', openShop: () => openStripeShop(), cancels: true },
+  ]),
+)('with $name', ({ name, openShop, cancels }) => {
+  test.for(casesOfRun(CHANGES))('an old tab starts no payment after %s, and never says paid', async ([, terms]) => {
     const shop = await openShop()
     const old = await shop.checkout(TEA)
     const current = await shop.checkout(terms)
@@ -74,18 +77,21 @@ describe.for([
     expectSold(shop, terms)
   })
 
-  test.for(CHANGES)('ships one order if the customer completes both payments after %s', async ([, terms]) => {
-    const shop = await openShop()
-    const old = await startPaying(shop, TEA)
-    const current = await startPaying(shop, terms)
-    await finishPaying(shop, old)
-    await finishPaying(shop, current)
+  test.for(casesOfRun(CHANGES))(
+    'ships one order if the customer completes both payments after %s',
+    async ([, terms]) => {
+      const shop = await openShop()
+      const old = await startPaying(shop, TEA)
+      const current = await startPaying(shop, terms)
+      await finishPaying(shop, old)
+      await finishPaying(shop, current)
 
-    expect([...shop.parcels.values()]).toEqual([cancels ? terms : TEA])
-    expect(shop.listCharges()).toEqual(cancels ? [terms.amount] : [TEA.amount, terms.amount])
-    expect([...shop.reviews]).toEqual(cancels ? [] : [current.id])
-    expect(await shop.read(cancels ? old : current)).toBe('unknown-order')
-  })
+      expect([...shop.parcels.values()]).toEqual([cancels ? terms : TEA])
+      expect(shop.listCharges()).toEqual(cancels ? [terms.amount] : [TEA.amount, terms.amount])
+      expect([...shop.reviews]).toEqual(cancels ? [] : [current.id])
+      expect(await shop.read(cancels ? old : current)).toBe('unknown-order')
+    },
+  )
 
   test('charges once if the cart changes back, and the first and last tab pay', async () => {
     const shop = await openShop()

@@ -1,4 +1,5 @@
 /** Runs the manual's server for Express and Mongoose at a real MongoDB. */
+// @module-tag full
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import type { Server } from 'node:http'
 import { createRequire } from 'node:module'

@@ -2,6 +2,7 @@
  * Checks that each MongoDB write in the guides waits for the disk of a standalone server. The handlers are called
  * directly, without a journal. Each guide's own test runs it with billonce, on a replica set.
  */
+// @module-tag full
 import * as nodeCrypto from 'node:crypto'
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'

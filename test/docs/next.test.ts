@@ -1,4 +1,5 @@
 /** Runs examples/nextjs with `next build`, `next start` and `next dev`, PostgreSQL and Chromium. */
+// @module-tag long
 import { execFile } from 'node:child_process'
 import { appendFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'

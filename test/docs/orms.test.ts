@@ -1,4 +1,5 @@
 /** Runs the Drizzle program of docs/postgres.md. test/backend/orms/apps.test.ts runs the page's other adapters. */
+// @module-tag long
 import { createBillingClient } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'
 import type { StripePayments } from 'billonce/stripe'

@@ -120,6 +120,7 @@ const OTHER_BEHAVIORS: StripeOptions[] = [
 
 test.each([{}, ...(isLong ? OTHER_BEHAVIORS : [])])(
   'a failed first debit gives no plan, and leaves nothing for Stripe to collect: %o',
+  { tags: 'full' },
   async (options) => {
     const { fake, saas, click, readThanks, getPrices, getSubscription } = await openSaas(options)
     const url = await click('anna')

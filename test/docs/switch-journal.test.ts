@@ -1,4 +1,5 @@
 /** Follows "Switching journals" in docs/journals.md. */
+// @module-tag full
 import type { JournalStore } from 'billonce/extend'
 import { postgresJournal } from 'billonce/postgres'
 import { mongoJournal } from 'billonce/stores/mongodb'

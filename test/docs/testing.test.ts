@@ -1,4 +1,5 @@
 /** Runs the vitest file of docs/testing.md as it is printed, in a new project without any configuration. */
+// @module-tag full
 import { spawnSync } from 'node:child_process'
 import { symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -1,4 +1,5 @@
 /** The CommonJS build of the packed package, and which runtimes and bundlers get it. */
+// @module-tag full
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -10,6 +11,7 @@ import { repositoryRoot } from '../support/bundle.ts'
 import { CHARGE_MODULE, CHARGED_ONCE, evaluate, NO_REQUIRE_ESM } from '../support/commonjs.ts'
 import { copyTree, removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
+import { casesOfRun } from '../support/length.ts'
 import { isInstalled } from '../support/runtimes.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-commonjs-'))
@@ -78,10 +80,12 @@ describe('without require of ES modules', () => {
   })
 })
 
-describe.each([
-  ['require', 'import'],
-  ['import', 'require'],
-])('the copy from %s, beside the copy from %s,', (loadOne, loadOther) => {
+describe.each(
+  casesOfRun([
+    ['require', 'import'],
+    ['import', 'require'],
+  ]),
+)('the copy from %s, beside the copy from %s,', (loadOne, loadOther) => {
   test('gives the other its logger and test journal, and accepts its client', () => {
     const result = runWithFlag(`
       await ${loadOne}('billonce/testing/setup')

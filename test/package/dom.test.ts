@@ -1,4 +1,5 @@
 /** Runs a user's tests against the installed package in jsdom and happy-dom: browser globals, Node's journal, fake timers. */
+// @module-tag long
 import { spawnSync } from 'node:child_process'
 import { copyFileSync, mkdtempSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

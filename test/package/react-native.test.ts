@@ -16,6 +16,7 @@ import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { removeTree } from '../support/files.ts'
 import { installApp } from '../support/install-app.ts'
+import { casesOfRun } from '../support/length.ts'
 
 /** Built-ins that V8 has and that some version of Hermes lacks. Web APIs are absent from a new context anyway. */
 const REMOVE_BUILT_INS = `
@@ -128,7 +129,7 @@ async function bundleSources(contents = APP, natives: Record<string, string> = {
   return outputFiles[0]!.text
 }
 
-test('bills each write once without the features that React Native lacks', async () => {
+test('bills each write once without the features that React Native lacks', { tags: 'full' }, async () => {
   const { send, run, expectBilledOnce } = setUpPhone()
   expectBilledOnce(await run(await bundleSources(), createWebApis(send)))
 })
@@ -162,10 +163,12 @@ test("the manual's setup delivers a write that was queued offline", async () => 
   expect(ledger.effects).toHaveLength(1)
 })
 
-test.each([
-  ['crypto', 'react-native-get-random-values'],
-  ['TextDecoder', '@bacons/text-decoder'],
-])('names the polyfill for %s, and sends nothing', async (name, polyfill) => {
+test.each(
+  casesOfRun([
+    ['crypto', 'react-native-get-random-values'],
+    ['TextDecoder', '@bacons/text-decoder'],
+  ]),
+)('names the polyfill for %s, and sends nothing', async (name, polyfill) => {
   const { send, run, ledger } = setUpPhone()
   await expect(run(await bundleSources(), { ...createWebApis(send), [name]: undefined })).rejects.toMatchObject({
     code: 'ERR_INVALID_INPUT',

@@ -86,7 +86,7 @@ describe.each(copies)('with a copy of %s', (_name, copy) => {
   })
 })
 
-test('clients from different copies hold their leases under different names', async () => {
+test('clients from different copies hold their leases under different names', { tags: 'full' }, async () => {
   const journal = billonce.memoryJournal()
   const owners: (string | undefined)[] = []
   const fakeApi = createFakeApi()

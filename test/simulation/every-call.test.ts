@@ -3,6 +3,7 @@
  * fault. Each call must end, and its outcome must be true.
  */
 import { expect, test, vi } from 'vitest'
+import { casesOfRun } from '../support/length.ts'
 import { JOURNAL_FAULTS } from './journal.ts'
 import { NETWORK_FAULTS, SERVER_FAULTS } from './network.ts'
 import { runPlan } from './bundled.ts'
@@ -95,4 +96,4 @@ for (const [name, [before, step]] of Object.entries(sending)) {
   test.each([name])('%s', { tags }, () => disturb(before, step, replies))
 }
 
-test.each(Object.entries(silent))('%s', (_, [before, step]) => disturb(before, step, []))
+test.each(casesOfRun(Object.entries(silent)))('%s', (_, [before, step]) => disturb(before, step, []))

@@ -1,6 +1,6 @@
 /** Every write that is accepted gets billed, once the faults have stopped. `./dev simulate --liveness` runs more. */
 import { expect, test } from 'vitest'
-import { isFull, isLong, shareOf } from '../support/length.ts'
+import { casesOfRun, isFull, isLong, shareOf } from '../support/length.ts'
 import { HistoryTracker, listSeeds, printReplayOnFailure } from '../support/replay.ts'
 import { expectAllBilled, flow } from './liveness/flows.ts'
 import { CUTS, DAY_MS, generatePlan, HOUR_MS, MINUTE_MS } from './liveness/plan.ts'
@@ -125,13 +125,13 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
   ),
 }
 
-test.each(Object.entries(HISTORIES))('bills %s', async (_, [setting, steps, billed]) => {
+test.each(casesOfRun(Object.entries(HISTORIES), 3))('bills %s', async (_, [setting, steps, billed]) => {
   const { world, broken } = await runPinnedPlan({ seed: 1, setting: { ...SERVER, ...setting }, steps })
   expect(broken, world.history.slice(-100).join('\n')).toEqual([])
   expect([...world.writes.values()].filter((one) => one.billed === 1)).toHaveLength(billed)
 })
 
-test('does not send requests in pairs during a lasting 504', async () => {
+test('does not send requests in pairs during a lasting 504', { tags: 'full' }, async () => {
   const steps = [
     set({ credentials: 'expired' }),
     ...write(1, { kind: 'charge', background: false }),

@@ -31,6 +31,6 @@ export function countHistories(all: number): number {
 }
 
 /** The variants of a slow test to run: the first `count`, or all with `--full`. */
-export function casesOfRun<Case>(all: readonly Case[], count = 1): readonly Case[] {
+export function casesOfRun<const Case>(all: readonly Case[], count = 1): readonly Case[] {
   return isFull ? all : all.slice(0, count)
 }

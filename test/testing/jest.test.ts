@@ -1,4 +1,5 @@
 /** Runs Jest with the configuration of docs/testing.md, on this Node and on the oldest that billonce supports. */
+// @module-tag long
 import { spawnSync } from 'node:child_process'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

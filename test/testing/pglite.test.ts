@@ -1,4 +1,5 @@
 /** `pglitePool` under the ledger, the inbox and the journal. Each test has a schema without tables. */
+// @module-tag full
 import { setImmediate } from 'node:timers/promises'
 import { PGlite } from '@electric-sql/pglite'
 import { createBillingClient } from 'billonce'

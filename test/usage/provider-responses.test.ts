@@ -105,7 +105,7 @@ describe('Polar', () => {
     expect(server.sum).toBe(1)
   })
 
-  test('without batches, waits out the rate limit and counts each event once', async () => {
+  test('without batches, waits out the rate limit and counts each event once', { tags: 'full' }, async () => {
     const server = new FakeProvider('polar')
     const { billing, record } = connect(polar(), { fetch: server.fetch })
     billing.start()

@@ -1,4 +1,5 @@
 /** Silent calls, waiting calls and outages of the ledger, in virtual time. PGlite's clock follows the faked `Date`. */
+// @module-tag full
 import { PGlite } from '@electric-sql/pglite'
 import { generateText, streamText } from 'ai'
 import { JournalUnavailableError } from 'billonce'

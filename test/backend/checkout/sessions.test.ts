@@ -723,7 +723,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
     expect([await shop.ask(), shop.parcels]).toEqual(['200 succeeded 5000', ['session-1']])
   })
 
-  test('a request that 0.9.0 has ended as unknown locks no order', async () => {
+  test('a request that 0.9.0 has ended as unknown locks no order', { tags: 'full' }, async () => {
     const release = await loadRelease<typeof Billonce>('0.9.0', 'billonce')
     const shop = openSessionShop()
     shop.provider.nextPosts.push(hang)
@@ -785,7 +785,7 @@ describe('after a 429', () => {
     ['a second 429 among the serial look-ups', [1, 8]],
     ['a second 429 at the last serial look-up', [1, 12]],
     ['a second 429 at full concurrency', [1, 30]],
-  ])('resume() returns to concurrent look-ups after %s', async (_, limited) => {
+  ])('resume() returns to concurrent look-ups after %s', { tags: 'full' }, async (_, limited) => {
     const concurrency = 4
     const { billing, provider } = await openBusyShop({ concurrency })
     /** How many look-ups were in flight as each began, since the last 429. */

@@ -4,6 +4,7 @@ import type { AddressInfo } from 'node:net'
 import express5 from 'express'
 import type { RequestHandler } from 'express'
 import { describe, expect, onTestFinished, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { postJson } from '../../support/providers/index.ts'
 import { NAMES, SETUPS } from './dialects/provider-shop.ts'
 import type { Name } from './dialects/provider-shop.ts'
@@ -37,14 +38,19 @@ describe.each([
     return { ...shop, post }
   }
 
-  describe.each<[string, RequestHandler[]]>([
-    ['before any parser', []],
-    ['behind json()', [express.json()]],
-    ['behind urlencoded()', [express.urlencoded({ extended: false })]],
-    ['behind both', [express.json(), express.urlencoded({ extended: true })]],
-    ['behind raw()', [express.raw({ type: '*/*' })]],
-    ['behind text()', [express.text({ type: '*/*' })]],
-  ])('%s', (_place, parsers) => {
+  describe.each<[string, RequestHandler[]]>(
+    casesOfRun(
+      [
+        ['before any parser', []],
+        ['behind json()', [express.json()]],
+        ['behind urlencoded()', [express.urlencoded({ extended: false })]],
+        ['behind both', [express.json(), express.urlencoded({ extended: true })]],
+        ['behind raw()', [express.raw({ type: '*/*' })]],
+        ['behind text()', [express.text({ type: '*/*' })]],
+      ],
+      2,
+    ),
+  )('%s', (_place, parsers) => {
     test.each(NAMES)('ships once at %s', async (name) => {
       const { post, receipts, reports } = await serve(name, parsers)
       expect([await post(postJson(WEBHOOK_URL, '{}')), receipts]).toEqual([200, []])

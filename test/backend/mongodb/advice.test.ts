@@ -74,7 +74,7 @@ test('a dropped collection is restored, and its waiting writes are looked up', a
   await shop.expectBilledOnce([...ORDERS, 'paid-since'], ['paid-since'])
 })
 
-test('a missing index needs only a restart', async () => {
+test('a missing index needs only a restart', { tags: 'full' }, async () => {
   await collection.dropIndex('newest')
   await expectRepairAdvice(shop.resume(running))
 
@@ -92,7 +92,7 @@ test('a conflicting index is dropped', async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test("another program's documents are moved out", async () => {
+test("another program's documents are moved out", { tags: 'full' }, async () => {
   await collection.dropIndexes()
   await collection.insertMany([{ _id: 'one' }, { _id: 'two' }])
   await expectRepairAdvice(restart())
@@ -102,7 +102,7 @@ test("another program's documents are moved out", async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test('a collection with a collation is copied', async () => {
+test('a collection with a collation is copied', { tags: 'full' }, async () => {
   await database.renameCollection(NAME, 'dump')
   await database.createCollection(NAME, { collation: { locale: 'en' } })
   await copyCollection('dump', NAME)
@@ -114,7 +114,7 @@ test('a collection with a collation is copied', async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test('an unreadable header is restored alone', async () => {
+test('an unreadable header is restored alone', { tags: 'full' }, async () => {
   const backup = await collection.findOne({ _id: 'header' })
   await collection.updateOne({ _id: 'header' }, { $unset: { bornAtMs: true } })
   await expectRepairAdvice(restart())
@@ -124,7 +124,7 @@ test('an unreadable header is restored alone', async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test('a full database gets space without losing the journal', async () => {
+test('a full database gets space without losing the journal', { tags: 'full' }, async () => {
   const data = { failCommands: ['insert'], errorCode: 14_031 }
   await client.db('admin').command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
   await expect(shop.pay('new')).rejects.toThrow(/keep.*billonce_journal/)

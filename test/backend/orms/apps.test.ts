@@ -1,4 +1,5 @@
 /** The ORM suite for Prisma, Kysely, and the adapters for Knex and TypeORM that docs/postgres.md shows. */
+// @module-tag long
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

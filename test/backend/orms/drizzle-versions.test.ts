@@ -1,4 +1,5 @@
 /** The guard against late writes relies on Drizzle's internals, so each kind of query is tried in each version. */
+// @module-tag full
 import { createRequire } from 'node:module'
 import { join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'

@@ -1,4 +1,5 @@
 /** The real migration tools of Drizzle and Prisma, against the set-up of docs/postgres.md. */
+// @module-tag long
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -110,7 +110,7 @@ const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>>
   'the counts': async (store) => await store.countByState?.({}),
 }
 
-test('finds every kind of alert among the other entries', async () => {
+test('finds every kind of alert among the other entries', { tags: 'full' }, async () => {
   const alerts = await findAlerts(journal, { olderThanMs: 0 })
 
   expect(

@@ -449,34 +449,38 @@ test('works with a pool of one connection', { tags: 'full' }, async () => {
   await small.end()
 })
 
-test("takes over another machine's lease only when it has expired by the server's clock", async () => {
-  const billing = client()
+test(
+  "takes over another machine's lease only when it has expired by the server's clock",
+  { tags: 'full' },
+  async () => {
+    const billing = client()
 
-  await inTransaction(place(billing, 'order-1'))
-  const [view] = await listAllEntries(billing)
-  const store = postgresJournal({ pool, schema })
-  const entry = (await store.get(BASE_URL, view?.key ?? '')) ?? expect.fail('It is there.')
-  const nowMs = Date.now()
-  await store.replace({
-    ...entry,
-    version: entry.version + 1,
-    claim: { owner: 'another-machine#1', untilMs: nowMs + 1500 },
-  })
-  const real = Date.now
-  // The local clock is an hour ahead, so by that clock the lease has expired.
-  vi.spyOn(Date, 'now').mockImplementation(() => real() + 3_600_000)
-  try {
-    const worker = client()
-    const stop = worker.start()
-    await new Promise((resolve) => setTimeout(resolve, 700))
-    expect(fakeApi.ledger.requests).toEqual([])
-    await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1), { timeout: 10_000 })
-    expect(real() - nowMs).toBeGreaterThanOrEqual(1400)
-    stop()
-  } finally {
-    vi.restoreAllMocks()
-  }
-})
+    await inTransaction(place(billing, 'order-1'))
+    const [view] = await listAllEntries(billing)
+    const store = postgresJournal({ pool, schema })
+    const entry = (await store.get(BASE_URL, view?.key ?? '')) ?? expect.fail('It is there.')
+    const nowMs = Date.now()
+    await store.replace({
+      ...entry,
+      version: entry.version + 1,
+      claim: { owner: 'another-machine#1', untilMs: nowMs + 1500 },
+    })
+    const real = Date.now
+    // The local clock is an hour ahead, so by that clock the lease has expired.
+    vi.spyOn(Date, 'now').mockImplementation(() => real() + 3_600_000)
+    try {
+      const worker = client()
+      const stop = worker.start()
+      await new Promise((resolve) => setTimeout(resolve, 700))
+      expect(fakeApi.ledger.requests).toEqual([])
+      await vi.waitFor(() => expect(fakeApi.ledger.effects).toHaveLength(1), { timeout: 10_000 })
+      expect(real() - nowMs).toBeGreaterThanOrEqual(1400)
+      stop()
+    } finally {
+      vi.restoreAllMocks()
+    }
+  },
+)
 
 test('resume() counts entries that other workers have leased as waiting', { tags: 'full' }, async () => {
   const billing = client()

@@ -6,6 +6,7 @@ import { setLogger } from 'billonce'
 import { beforeEach, expect, test, vi } from 'vitest'
 import { ALERT_NAMES } from '../../../src/cli/explain/alert.ts'
 import { inlineSqliteThread } from '../../support/inline-thread.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { lacksPostgres } from '../../support/postgres.ts'
 import { CHECKOUT_ROWS } from './checkout.ts'
 import { OnCall } from './on-call.ts'
@@ -36,33 +37,41 @@ test('every alert has a row', () => {
   expect(new Set(followed)).toEqual(new Set(ALERT_NAMES))
 })
 
-test.for(ROWS.map((row) => [row.steps[0]?.alert, row.name, row] as const))('%s: %s', async ([, , row], { skip }) => {
-  skip(POSTGRES_ROWS.includes(row) && lacksPostgres(`${import.meta.dirname}/postgres.ts`))
-  const app = await row.open()
-  const person = new OnCall(app)
-  await row.cause(app)
+/** The default run follows one row for each alert and result. */
+const ROWS_OF_RUN = ALERT_NAMES.flatMap((alert) =>
+  [0, 1].flatMap((billed) => casesOfRun(ROWS.filter((row) => row.steps[0]?.alert === alert && row.billed === billed))),
+)
 
-  for (const { alert, heed = /./, choose, before, exitCodes = [0], after } of row.steps) {
-    const step = await person.readStep(alert)
-    const choice = step.findChoice(choose)
-    expect(step.text).toMatch(heed)
-    expect(step.commands.slice(0, -1).join(), 'only the last choice sends').not.toMatch(/ (?:retry|resume|rerun) /)
+test.for(ROWS_OF_RUN.map((row) => [row.steps[0]?.alert, row.name, row] as const))(
+  '%s: %s',
+  async ([, , row], { skip }) => {
+    skip(POSTGRES_ROWS.includes(row) && lacksPostgres(`${import.meta.dirname}/postgres.ts`))
+    const app = await row.open()
+    const person = new OnCall(app)
+    await row.cause(app)
 
-    const undecided = await person.listDecisions()
-    for (const command of step.commands) await person.paste(command)
-    expect(await person.listDecisions(), 'after pasting the whole step unfilled').toEqual(undecided)
+    for (const { alert, heed = /./, choose, before, exitCodes = [0], after } of row.steps) {
+      const step = await person.readStep(alert)
+      const choice = step.findChoice(choose)
+      expect(step.text).toMatch(heed)
+      expect(step.commands.slice(0, -1).join(), 'only the last choice sends').not.toMatch(/ (?:retry|resume|rerun) /)
 
-    await before?.(app, choice.text)
-    if (choice.command) for (const code of exitCodes) await person.fillInAndRun(choice, code)
-    await after?.(app, choice.text)
+      const undecided = await person.listDecisions()
+      for (const command of step.commands) await person.paste(command)
+      expect(await person.listDecisions(), 'after pasting the whole step unfilled').toEqual(undecided)
+
+      await before?.(app, choice.text)
+      if (choice.command) for (const code of exitCodes) await person.fillInAndRun(choice, code)
+      await after?.(app, choice.text)
+      await app.work()
+    }
+
+    const expected = { billed: row.billed, shipped: row.billed }
+    expect(await app.count()).toEqual(expected)
+    expect(await person.listAlerts()).toEqual([])
+
+    await app.rerunJob()
     await app.work()
-  }
-
-  const expected = { billed: row.billed, shipped: row.billed }
-  expect(await app.count()).toEqual(expected)
-  expect(await person.listAlerts()).toEqual([])
-
-  await app.rerunJob()
-  await app.work()
-  expect(await app.count(), 'after the rerun').toEqual(expected)
-})
+    expect(await app.count(), 'after the rerun').toEqual(expected)
+  },
+)

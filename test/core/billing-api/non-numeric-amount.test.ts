@@ -7,7 +7,11 @@ import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { BASE_URL, coffee } from '../../support/world.ts'
+import { inlineSqliteThread } from '../../support/inline-thread.ts'
+
+inlineSqliteThread()
 
 const order = { operationId: 'order-1' }
 const usage = { meter: 'km', quantity: '1.5' }
@@ -38,7 +42,7 @@ function setUp(fields: object) {
   }
 }
 
-test.each([[NaN], [Infinity], ['4,50 EUR'], [''], [{ value: 450 }], [[450]], [true]])(
+test.each(casesOfRun([[NaN], [Infinity], ['4,50 EUR'], [''], [{ value: 450 }], [[450]], [true]], 2))(
   'says that the amount %o is not a number, also when read back from the journal',
   async (amount) => {
     const open = setUp({ amount })

@@ -1,4 +1,5 @@
 /** A client and `stripePayments` at module level in real workerd, where requests end and take their work with them. */
+// @module-tag full
 import { createFakeApi, status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { describe, expect, onTestFinished, test } from 'vitest'

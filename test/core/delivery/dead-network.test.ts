@@ -125,10 +125,12 @@ test.each(casesOfRun(Object.entries(DEAD_NETWORKS)))(
   },
 )
 
-describe.each([
-  ['with keys', standard()],
-  ['without keys', standard({ withoutKey: ['usage'] })],
-])('writes %s', (_name, dialect) => {
+describe.each(
+  casesOfRun([
+    ['with keys', standard()],
+    ['without keys', standard({ withoutKey: ['usage'] })],
+  ]),
+)('writes %s', (_name, dialect) => {
   test.each(casesOfRun(Object.entries(PORTALS)))('a network that %s costs one write a day', async (name, network) => {
     const device = setUpDevice(network, { dialect })
 
@@ -172,10 +174,12 @@ test('a write that always fails does not hold up the others', async () => {
   expect(await device.countStates()).toEqual({ sending: 1, succeeded: 3 })
 })
 
-test.each([
-  ['fails like a dead network', failing],
-  ['gets a 504', DEAD_NETWORKS['a service worker hides behind 504']!],
-])('a meter that always %s delays no other by a minute', async (_name, broken) => {
+test.each(
+  casesOfRun([
+    ['fails like a dead network', failing],
+    ['gets a 504', DEAD_NETWORKS['a service worker hides behind 504']!],
+  ]),
+)('a meter that always %s delays no other by a minute', async (_name, broken) => {
   const device = setUpDevice((input, init) =>
     (JSON.stringify([init.body]).includes('photos') ? broken : device.working)(input, init),
   )

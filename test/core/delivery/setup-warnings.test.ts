@@ -6,6 +6,7 @@ import { findAlerts, recordEvidence, retryOperation } from 'billonce/admin'
 import { createTenants } from 'billonce/tenants'
 import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { OwnServer } from '../../support/own-server.ts'
 import { advanceTime, BASE_URL, coffee, recordNotApplied, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
@@ -113,7 +114,7 @@ function setUp(mode: (typeof MODES)[number] = 'resume') {
 
 const billOne = (billing: BillingClient) => settled(billing.recordUsage(sms, { operationId: 'job-0' }))
 
-describe.each(MODES)('%s() warns', (mode) => {
+describe.each(casesOfRun(MODES))('%s() warns', (mode) => {
   test.each<[string, string, Options]>([
     ['a wrong key', 'rejected credentials', { fetch: json(401) }],
     ['a restricted key', 'rejected credentials', { fetch: json(403) }],
@@ -223,7 +224,7 @@ describe.each(MODES)('%s() warns', (mode) => {
   )
 })
 
-describe.each(MODES)('%s() is silent', (mode) => {
+describe.each(casesOfRun(MODES))('%s() is silent', (mode) => {
   test.each<[string, Options]>([
     ['a decline', { fetch: json(402) }],
     ['a decline in a 200', { fetch: json(200, { id: 'ch_1', status: 'failed' }) }],
@@ -305,7 +306,7 @@ describe.each(MODES)('%s() is silent', (mode) => {
   })
 })
 
-describe.each(['start', 'resume'] as const)('a client with %s()', (mode) => {
+describe.each(casesOfRun(['start', 'resume'] as const))('a client with %s()', (mode) => {
   test.each<[string, Respond]>([
     ['401', json(401)],
     ['405', html(405)],

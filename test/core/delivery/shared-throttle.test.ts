@@ -1,4 +1,5 @@
 /** Clients on one journal share the throttle, so in an outage they send barely more requests than one client. */
+// @module-tag full
 import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -24,7 +24,7 @@ const refusals = (results: readonly PromiseSettledResult<unknown>[]): unknown[] 
   results.filter((result) => result.status === 'rejected').map(({ reason }) => reason as unknown)
 
 describe('a server that accepts connections and never responds', () => {
-  test.each(['with', 'without'])(
+  test.each(casesOfRun(['with', 'without']))(
     '%s start(): keeps few requests open, and delivers everything once the server responds',
     async (how) => {
       let isSilent = true
@@ -77,21 +77,25 @@ test('sends a burst of background calls concurrently without start(), and then s
   expect(lists).toBe(listed)
 })
 
-test.each(casesOfRun([1, 5]))('does not treat a failure rate of %i percent as an outage', async (perCent) => {
-  let requests = 0
-  const { fakeApi, anotherClient } = setUp({ fakeApi: { latencyMs: 20 } })
-  const billing = anotherClient({
-    fetch: async (input, init) => {
-      requests += 1
-      return requests % (100 / perCent) === 0 ? new Response('', { status: 503 }) : await fakeApi.fetch(input, init)
-    },
-  })
+test.each(casesOfRun([1, 5]))(
+  'does not treat a failure rate of %i percent as an outage',
+  { tags: 'full' },
+  async (perCent) => {
+    let requests = 0
+    const { fakeApi, anotherClient } = setUp({ fakeApi: { latencyMs: 20 } })
+    const billing = anotherClient({
+      fetch: async (input, init) => {
+        requests += 1
+        return requests % (100 / perCent) === 0 ? new Response('', { status: 503 }) : await fakeApi.fetch(input, init)
+      },
+    })
 
-  await queue(billing, 1, 1000)
-  // 1,000 requests of 20 ms, eight at a time, take 2.5 s. Failed ones add their own backoff.
-  await advanceTime(10_000)
-  expect(fakeApi.ledger.effects).toHaveLength(1000)
-})
+    await queue(billing, 1, 1000)
+    // 1,000 requests of 20 ms, eight at a time, take 2.5 s. Failed ones add their own backoff.
+    await advanceTime(10_000)
+    expect(fakeApi.ledger.effects).toHaveLength(1000)
+  },
+)
 
 test('does not send older entries without start()', async () => {
   const { anotherClient, fakeApi, billing } = setUp({ fakeApi: { faults: [loseRequest({ attempt: 1 })] } })

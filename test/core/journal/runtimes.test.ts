@@ -1,4 +1,5 @@
 /** Runs the store suite on the SQLite journal in Deno and Bun, if they are installed. */
+// @module-tag long
 import { expect, test } from 'vitest'
 import { isInstalled, runIn } from '../../support/runtimes.ts'
 

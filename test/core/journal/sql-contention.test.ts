@@ -10,13 +10,14 @@ import { expoDriver, libsqlDriver, sqlJournal } from 'billonce/stores/sql'
 import { sampleEntry } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 
 const HOLD_LOCK = `const database = new (require('node:sqlite').DatabaseSync)(process.argv[1])
   database.exec('PRAGMA busy_timeout = 5000;' + process.argv[2])
   console.log('locked')
   setTimeout(() => database.close(), 100)`
 
-describe.each(['DELETE', 'WAL'])('a libSQL file in %s mode', (mode) => {
+describe.each(casesOfRun(['DELETE', 'WAL']))('a libSQL file in %s mode', (mode) => {
   const setUp = async () => {
     const folder = mkdtempSync(join(tmpdir(), 'billonce-libsql-'))
     const path = join(folder, 'app.db')
@@ -39,7 +40,7 @@ describe.each(['DELETE', 'WAL'])('a libSQL file in %s mode', (mode) => {
     return { path, other, client, journal, countCommitted }
   }
 
-  test.each(['BEGIN IMMEDIATE', 'BEGIN EXCLUSIVE', 'BEGIN; SELECT * FROM notes'])(
+  test.each(casesOfRun(['BEGIN IMMEDIATE', 'BEGIN EXCLUSIVE', 'BEGIN; SELECT * FROM notes']))(
     'commits a write after another process has run %s',
     async (lock) => {
       const { path, client, journal, countCommitted } = await setUp()

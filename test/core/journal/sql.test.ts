@@ -12,6 +12,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import { afterAll, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createFakeCapacitor, createFakeExpo } from './phone-sqlite.ts'
 import { createSqlPlace } from './sql-support.ts'
@@ -50,7 +51,7 @@ const drivers: Record<string, () => SqlDriver> = {
   'a fake of expo-sqlite': () => expoDriver(createFakeExpo(new DatabaseSync(':memory:'))),
   'a fake of Capacitor SQLite': () => capacitorDriver(createFakeCapacitor(new DatabaseSync(':memory:'))),
 }
-describe.each(Object.entries(drivers))('on %s', (_, createDriver) => {
+describe.each(casesOfRun(Object.entries(drivers)))('on %s', (_, createDriver) => {
   const driver = createDriver()
   test.each(storeSuite(() => createSqlPlace(driver)).map(({ name, run }) => [name, run] as const))('%s', (_name, run) =>
     expect(run()).resolves.toBeUndefined(),

@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import { beforeEach, expect, test, vi } from 'vitest'
 import { defaultJournal } from '../../../src/core/journal/default-node.ts'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { isWindows } from '../../support/platform.ts'
 
@@ -52,7 +53,7 @@ async function open(path: string): Promise<void> {
   await journal.close()
 }
 
-test.for(HOSTS)('warns on %s, by %s', async ([name, variable, offersVolume]) => {
+test.for(casesOfRun(HOSTS))('warns on %s, by %s', async ([name, variable, offersVolume]) => {
   vi.stubEnv(variable, 'true')
   await open('journal.sqlite')
   expect(warnings).toEqual([expect.stringContaining(`${name} discards the journal ${folder}`)])
@@ -101,14 +102,16 @@ test('warns and opens the journal if the mount cannot be read', async () => {
   expect(warnings).toHaveLength(1)
 })
 
-test.for([
-  ['an overlay root', 1, 'production', OVERLAY, EXT4, 'journal.sqlite'],
-  ['a tmpfs root', 1, 'production', TMPFS, EXT4, 'journal.sqlite'],
-  ['a tmpfs mount in a container', 1, 'production', OVERLAY, TMPFS, 'mount/journal.sqlite'],
-  ['a volume in a container', 0, 'production', OVERLAY, EXT4, 'mount/new/journal.sqlite'],
-  ['an ordinary server', 0, 'production', EXT4, EXT4, 'journal.sqlite'],
-  ['a container outside production', 0, undefined, OVERLAY, EXT4, 'journal.sqlite'],
-] as const)('%s gets %i warnings', async ([, count, environment, root, type, path]) => {
+test.for(
+  casesOfRun([
+    ['an overlay root', 1, 'production', OVERLAY, EXT4, 'journal.sqlite'],
+    ['a tmpfs root', 1, 'production', TMPFS, EXT4, 'journal.sqlite'],
+    ['a tmpfs mount in a container', 1, 'production', OVERLAY, TMPFS, 'mount/journal.sqlite'],
+    ['a volume in a container', 0, 'production', OVERLAY, EXT4, 'mount/new/journal.sqlite'],
+    ['an ordinary server', 0, 'production', EXT4, EXT4, 'journal.sqlite'],
+    ['a container outside production', 0, undefined, OVERLAY, EXT4, 'journal.sqlite'],
+  ] as const),
+)('%s gets %i warnings', async ([, count, environment, root, type, path]) => {
   vi.stubEnv('NODE_ENV', environment)
   mount(type, { root })
   await open(path)
@@ -129,7 +132,7 @@ test.for(['/app', '/tmp'])("does not take the device of a dyno's %s for a volume
   expect(warnings).toHaveLength(1)
 })
 
-test('is quiet about the journal of testing/setup, but not about others in that process', () => {
+test('is quiet about the journal of testing/setup, but not about others in that process', { tags: 'full' }, () => {
   const program = `import 'billonce/testing/setup'
     import { sqliteJournal } from 'billonce/stores/sqlite'
     process.getBuiltinModule('node:fs').statfsSync = () => ({ type: ${OVERLAY} })

@@ -324,7 +324,7 @@ describe('a damaged, foreign or newer file', () => {
     ],
   }
 
-  const formsOfRun = casesOfRun(Object.entries(forms), 6)
+  const formsOfRun = casesOfRun(Object.entries(forms), 2)
   test.each(formsOfRun)('rejects the file and leaves it unchanged: %s', async (_name, [fault, make]) => {
     await make()
     const contents = (): Record<string, string> =>

@@ -10,6 +10,7 @@ import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } fro
 import { readPlace } from '../../../src/core/journal/sqlite/location.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { isWindows } from '../../support/platform.ts'
 
 let folder = ''
@@ -81,12 +82,14 @@ test.each<readonly [string, RegExp]>([
 
 // Only Unix allows quotes and colons in the name of a folder.
 describe.skipIf(isWindows)('a journal that 0.1.0 created at the literal, unparsed path', () => {
-  test.each([
-    ['~/billonce-test-of-a-place/journal.sqlite', /billonce has put a journal at \S+\/~\/billonce-test/],
-    ['"/nowhere/journal.sqlite"', /then move the file and its -wal to \/nowhere\/journal\.sqlite/],
-    ['postgresql://ada:hunter2@db.example.com/app', /at \S+\/postgresql:….*a persistent folder/],
-    ['mysql://ada:hunter2@db.example.com/app', /at \S+\/mysql:….*a persistent folder/],
-  ])('opens the one at %s, and warns once without the password', async (text, message) => {
+  test.each(
+    casesOfRun([
+      ['~/billonce-test-of-a-place/journal.sqlite', /billonce has put a journal at \S+\/~\/billonce-test/],
+      ['"/nowhere/journal.sqlite"', /then move the file and its -wal to \/nowhere\/journal\.sqlite/],
+      ['postgresql://ada:hunter2@db.example.com/app', /at \S+\/postgresql:….*a persistent folder/],
+      ['mysql://ada:hunter2@db.example.com/app', /at \S+\/mysql:….*a persistent folder/],
+    ]),
+  )('opens the one at %s, and warns once without the password', async (text, message) => {
     await leaveJournal(text)
     vi.stubEnv('BILLONCE_JOURNAL', text)
     const [journal, again] = [sqliteJournal(), sqliteJournal()]

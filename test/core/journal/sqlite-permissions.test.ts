@@ -10,6 +10,7 @@ import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { fastTmpdir } from '../../support/fast-tmpdir.ts'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { endPrograms, startProgram, type ProgramOptions } from './programs.ts'
 
 // Generous timeouts, because disks and process startup are slow on a busy machine.
@@ -74,7 +75,7 @@ describe.skipIf(process.platform === 'win32')('world-writable paths', () => {
     }
   })
 
-  test.each(['', '-wal', '-shm', '-journal'])('rejects a world-writable journal.sqlite%s', async (end) => {
+  test.each(casesOfRun(['', '-wal', '-shm', '-journal']))('rejects a world-writable journal.sqlite%s', async (end) => {
     await fill()
     if (end !== '') writeFileSync(path + end, '')
     chmodSync(path + end, 0o666)

@@ -143,35 +143,39 @@ describe('idempotency key expiry', () => {
   })
 })
 
-test('retries an outage with growing delays until the key expires, then leaves the outcome unknown', async () => {
-  const { billing, fakeApi, events } = setUp({ fakeApi: { faults: [status(503)] } })
-  const stop = billing.start()
+test(
+  'retries an outage with growing delays until the key expires, then leaves the outcome unknown',
+  { tags: 'full', timeout: 60_000 },
+  async () => {
+    const { billing, fakeApi, events } = setUp({ fakeApi: { faults: [status(503)] } })
+    const stop = billing.start()
 
-  const queued = await settled(
-    billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true }),
-  )
-  expect(queued).toMatchObject({ status: 'queued' })
+    const queued = await settled(
+      billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1', background: true }),
+    )
+    expect(queued).toMatchObject({ status: 'queued' })
 
-  await advanceTime(22 * HOUR_MS)
-  const { requests } = fakeApi.ledger
-  // At the cap, each delay is random between zero and five minutes.
-  expect(requests.length).toBeGreaterThan(250)
-  expect(requests.length).toBeLessThan(1500)
-  expect(await billing.find({ key: queued.key })).toMatchObject({ status: 'unknown', delivery: 'continues' })
+    await advanceTime(22 * HOUR_MS)
+    const { requests } = fakeApi.ledger
+    // At the cap, each delay is random between zero and five minutes.
+    expect(requests.length).toBeGreaterThan(250)
+    expect(requests.length).toBeLessThan(1500)
+    expect(await billing.find({ key: queued.key })).toMatchObject({ status: 'unknown', delivery: 'continues' })
 
-  await advanceTime(3 * HOUR_MS)
-  expect(await billing.find({ key: queued.key })).toMatchObject({ delivery: 'ended', reason: 'window-over' })
+    await advanceTime(3 * HOUR_MS)
+    expect(await billing.find({ key: queued.key })).toMatchObject({ delivery: 'ended', reason: 'window-over' })
 
-  const last = requests.at(-1)!.atMs
-  expect(last).toBeLessThan(requests[0]!.atMs + 23 * HOUR_MS)
+    const last = requests.at(-1)!.atMs
+    expect(last).toBeLessThan(requests[0]!.atMs + 23 * HOUR_MS)
 
-  const sent = requests.length
-  await advanceTime(48 * HOUR_MS)
-  expect(requests).toHaveLength(sent)
-  expectIdenticalRequests(fakeApi)
-  expect(events).toContainEqual(expect.objectContaining({ type: 'state', to: 'unknown', reason: 'window-over' }))
-  stop()
-}, 60_000)
+    const sent = requests.length
+    await advanceTime(48 * HOUR_MS)
+    expect(requests).toHaveLength(sent)
+    expectIdenticalRequests(fakeApi)
+    expect(events).toContainEqual(expect.objectContaining({ type: 'state', to: 'unknown', reason: 'window-over' }))
+    stop()
+  },
+)
 
 test('charges once if the outage ends before the key expires', async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(502, { afterEffect: true })] } })
@@ -593,7 +597,7 @@ test('backs off once for all entries during an outage', async () => {
   expect(fakeApi.ledger.requests.length - before).toBeLessThan(200)
 })
 
-test('queues background calls during an outage instead of sending each at once', async () => {
+test('queues background calls during an outage instead of sending each at once', { tags: 'full' }, async () => {
   const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
   const stop = billing.start()
 

@@ -34,19 +34,23 @@ async function leave(world: World, options: Partial<BillingClientOptions>, name:
 }
 
 describe('with start()', () => {
-  test.each(casesOfRun([500, 502, 504]))('finds the good writes of an outage among 200 that get a %i', async (code) => {
-    const world = setUp({ fakeApi: { latencyMs: 50 } })
-    const { billing, fakeApi } = world
+  test.each(casesOfRun([500, 502, 504]))(
+    'finds the good writes of an outage among 200 that get a %i',
+    { tags: 'full' },
+    async (code) => {
+      const world = setUp({ fakeApi: { latencyMs: 50 } })
+      const { billing, fakeApi } = world
 
-    for (const name of ['broken', 'good', 'broken']) await leave(world, unreachable, name, name === 'good' ? 3 : 100)
-    fakeApi.faults.add(status(503))
-    billing.start()
-    await advanceTime(HOUR_MS)
-    fakeApi.faults.clear()
-    fakeApi.faults.add(status(code, isBroken))
-    await advanceTime(6 * MINUTE_MS)
-    expect(fakeApi.ledger.effects).toHaveLength(3)
-  })
+      for (const name of ['broken', 'good', 'broken']) await leave(world, unreachable, name, name === 'good' ? 3 : 100)
+      fakeApi.faults.add(status(503))
+      billing.start()
+      await advanceTime(HOUR_MS)
+      fakeApi.faults.clear()
+      fakeApi.faults.add(status(code, isBroken))
+      await advanceTime(6 * MINUTE_MS)
+      expect(fakeApi.ledger.effects).toHaveLength(3)
+    },
+  )
 
   test('retries a good write ahead of many that hang', async () => {
     const world = setUp({ fakeApi: { faults: [status(500, { request: 1 })] } })
@@ -252,17 +256,20 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
     await settled(billing.close())
   })
 
-  test.each([true, false])('sends them as soon as a new write finds a key (background: %s)', async (background) => {
-    const { billing, client, ledger, provider } = await setUpBacklog()
-    billing.start()
+  test.each(casesOfRun([true, false]))(
+    'sends them as soon as a new write finds a key (background: %s)',
+    async (background) => {
+      const { billing, client, ledger, provider } = await setUpBacklog()
+      billing.start()
 
-    await advanceTime(HOUR_MS)
-    provider.hasKey = true
-    await record(client, 'tokens', 1, background)
-    await advanceTime(45_000)
-    expect(ledger.effects).toHaveLength(101)
-    await settled(billing.close())
-  })
+      await advanceTime(HOUR_MS)
+      provider.hasKey = true
+      await record(client, 'tokens', 1, background)
+      await advanceTime(45_000)
+      expect(ledger.effects).toHaveLength(101)
+      await settled(billing.close())
+    },
+  )
 
   test('stops asking in a pass of resume()', async () => {
     const { billing, provider } = await setUpBacklog()
@@ -299,11 +306,13 @@ describe('a long backlog that another process changes', () => {
     return { other, ledger: world.fakeApi.ledger }
   }
 
-  test.each([
-    ['a new entry at the next poll, although the count is the same', 'new', true, 31_000],
-    ['a reopened entry at the next poll', 'old', false, 32_000],
-    ['a reopened entry within an hour if the count is the same', 'old', true, HOUR_MS],
-  ])('shows %s', async (_, operationId, cancelsOne, ms) => {
+  test.each(
+    casesOfRun([
+      ['a new entry at the next poll, although the count is the same', 'new', true, 31_000],
+      ['a reopened entry at the next poll', 'old', false, 32_000],
+      ['a reopened entry within an hour if the count is the same', 'old', true, HOUR_MS],
+    ]),
+  )('shows %s', async (_, operationId, cancelsOne, ms) => {
     const { other, ledger } = await setUpBacklog()
     if (cancelsOne) await settled(other.cancel({ kind: 'usage', operationId: `job-${jobs}` }))
     await settled(other.recordUsage(usage, { operationId, reopen: true }))

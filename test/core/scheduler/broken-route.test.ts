@@ -37,7 +37,7 @@ test('charges are billed within five minutes while the usage route is down', asy
   expect(Math.max(...minutes)).toBeLessThan(5)
 })
 
-test('bills new charges within two minutes beside a long backlog of the broken route', async () => {
+test('bills new charges within two minutes beside a long backlog of the broken route', { tags: 'full' }, async () => {
   const worker = startWorker((body) => body.includes('pages'))
   for (let n = 0; n < 1500; n += 1) await worker.record('c1')
   await advanceTime(MINUTE_MS)

@@ -41,10 +41,12 @@ describe.each(casesOfRun(['client', 'tenants']))('a pass of a %s', (kind) => {
     expect(listKeys()).toHaveLength(48 * 5 + 1)
   })
 
-  test.each([
-    ['is killed', 3, () => new Promise<never>(() => {})],
-    ['makes fetch throw', 4, () => Promise.reject(new Error('Too many subrequests.'))],
-  ])('that %s after 20 requests is continued by the next process', async (_name, runs, cutOff) => {
+  test.each(
+    casesOfRun([
+      ['is killed', 3, () => new Promise<never>(() => {})],
+      ['makes fetch throw', 4, () => Promise.reject(new Error('Too many subrequests.'))],
+    ]),
+  )('that %s after 20 requests is continued by the next process', async (_name, runs, cutOff) => {
     const { launch, fakeApi } = await setUpBacklog()
 
     for (let run = 0; run < runs + 1 && fakeApi.ledger.effects.length === 0; run += 1) {

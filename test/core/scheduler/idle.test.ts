@@ -4,6 +4,7 @@ import type { JournalEntry } from 'billonce/extend'
 import { stall, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import type { World } from '../../support/world.ts'
 import { inPage } from '../delivery/fake-page.ts'
@@ -85,7 +86,7 @@ async function leaveCharges(world: World, page: Page): Promise<void> {
   page.online(true)
 }
 
-test.each(Object.entries(settings))('%s', async (_name, { journal, fault, meanwhile }) => {
+test.each(casesOfRun(Object.entries(settings), 3))('%s', async (_name, { journal, fault, meanwhile }) => {
   await inPage(async (page) => {
     const world = setUp()
     await leaveCharges(world, page)
@@ -165,7 +166,7 @@ test('does not poll the journal rapidly for calls queued behind a hanging reques
   stop()
 })
 
-test('keyless writes that are held after a 429 wait for the next poll', async () => {
+test('keyless writes that are held after a 429 wait for the next poll', { tags: 'full' }, async () => {
   const WRITES = 40
   const POLL_MS = 30_000
   const world = setUp()

@@ -4,6 +4,7 @@ import { postgresJournal } from 'billonce/postgres'
 import { createTenants } from 'billonce/tenants'
 import { status } from 'billonce/testing'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, BASE_URL, settled, setUp, virtualTime } from '../../support/world.ts'
 
 const MINUTE_MS = 60_000
@@ -64,7 +65,7 @@ async function setUpWorker(kind: 'clients' | 'tenants') {
   return { fakeApi, start, close, runFor }
 }
 
-describe.for(['clients', 'tenants'] as const)('%s on one journal', (kind) => {
+describe.for(casesOfRun(['clients', 'tenants'] as const))('%s on one journal', (kind) => {
   test.for([
     ['timeout', hang],
     ['unavailable', refuse],

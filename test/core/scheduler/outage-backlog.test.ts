@@ -105,7 +105,7 @@ const OUTAGES = [
 const WITH_HEAD_START = OUTAGES.filter(([, dialect]) => dialect === described || dialect === keyless)
 
 describe('start()', () => {
-  test.each(OUTAGES)('keeps its backlog through %s', async (_, dialect, fault) => {
+  test.each(casesOfRun(OUTAGES, 2))('keeps its backlog through %s', async (_, dialect, fault) => {
     const { expectRestBilled, open, server, store } = setUpServer(dialect, fault)
 
     await store(60)

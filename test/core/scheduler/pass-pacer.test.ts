@@ -6,6 +6,7 @@ import { createTenants } from 'billonce/tenants'
 import type { Tenants } from 'billonce/tenants'
 import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
@@ -224,12 +225,14 @@ describe('at a rate limit', { tags: 'full' }, () => {
 })
 
 describe('a pass ends', () => {
-  test.each<[string, Limit, succeeded: number, maxMs: number]>([
-    ['soon if every second event always gets a 429', (event) => (event % 2 ? reject() : undefined), 50, 10_000],
-    ['soon if nothing succeeds', () => reject(), 0, 4000],
-    ['a minute after the last success', (event) => (event > 10 ? reject() : undefined), 10, 70_000],
-    ['without waiting for a long Retry-After', (event) => (event > 10 ? reject(429, 61) : undefined), 10, 1000],
-  ])('%s', async (_, limit, succeeded, maxMs) => {
+  test.each<[string, Limit, succeeded: number, maxMs: number]>(
+    casesOfRun([
+      ['soon if every second event always gets a 429', (event) => (event % 2 ? reject() : undefined), 50, 10_000],
+      ['soon if nothing succeeds', () => reject(), 0, 4000],
+      ['a minute after the last success', (event) => (event > 10 ? reject() : undefined), 10, 70_000],
+      ['without waiting for a long Retry-After', (event) => (event > 10 ? reject(429, 61) : undefined), 10, 1000],
+    ]),
+  )('%s', async (_, limit, succeeded, maxMs) => {
     const { open, store } = setUpServer(limit)
     await store(100)
     const summary = await measure(open().resume())

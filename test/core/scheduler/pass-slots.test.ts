@@ -4,6 +4,7 @@ import { createTenants } from 'billonce/tenants'
 import { delay, status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal } from '../delivery/fault-injection.ts'
 
@@ -197,23 +198,27 @@ test('start() finds charges behind more than an hour of older usage', { tags: 'f
   expect(countBilled().charge).toBe(5)
 })
 
-test.each(['client', 'tenants'])('%s.start() bills charges queued behind an hour of its own usage', async (runner) => {
-  const { anotherClient, countBilled, journal, fakeApi } = setUpCron()
-  fakeApi.faults.add(delay(12_000))
-  const options = { baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, concurrency: 1 }
-  const worker =
-    runner === 'client'
-      ? anotherClient(options)
-      : createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
-  const billing = 'client' in worker ? worker.client(SCOPE) : worker
+test.each(casesOfRun(['client', 'tenants']))(
+  '%s.start() bills charges queued behind an hour of its own usage',
+  { tags: 'full' },
+  async (runner) => {
+    const { anotherClient, countBilled, journal, fakeApi } = setUpCron()
+    fakeApi.faults.add(delay(12_000))
+    const options = { baseUrl: BASE_URL, journal, fetch: fakeApi.fetch, concurrency: 1 }
+    const worker =
+      runner === 'client'
+        ? anotherClient(options)
+        : createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
+    const billing = 'client' in worker ? worker.client(SCOPE) : worker
 
-  worker.start()
-  for (let n = 0; n < 320; n += 1) {
-    const call = { operationId: `may-${n}`, background: true } as const
-    await (n < 300 ? billing.recordUsage({ meter: 'sms', quantity: 1 }, call) : billing.charge(coffee, call))
-  }
-  await vi.advanceTimersByTimeAsync(2 * HOUR_MS)
+    worker.start()
+    for (let n = 0; n < 320; n += 1) {
+      const call = { operationId: `may-${n}`, background: true } as const
+      await (n < 300 ? billing.recordUsage({ meter: 'sms', quantity: 1 }, call) : billing.charge(coffee, call))
+    }
+    await vi.advanceTimersByTimeAsync(2 * HOUR_MS)
 
-  await settled(worker.close())
-  expect(countBilled()).toEqual({ charge: 20, usage: 300 })
-})
+    await settled(worker.close())
+    expect(countBilled()).toEqual({ charge: 20, usage: 300 })
+  },
+)

@@ -8,6 +8,7 @@ import { delay, pglitePool, status } from 'billonce/testing'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { openShop } from '../../backend/checkout/shop.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
@@ -232,11 +233,13 @@ test('an expired charge is extended only after its job has queued it again', asy
   expect(await readHours()).toBe(23)
 })
 
-test.each([
-  ['credentials', undefined],
-  ['a 401', 401],
-  ['a 429', 429],
-])('charges that wait only for %s are canceled after their hour', async (_, code) => {
+test.each(
+  casesOfRun([
+    ['credentials', undefined],
+    ['a 401', 401],
+    ['a 429', 429],
+  ]),
+)('charges that wait only for %s are canceled after their hour', async (_, code) => {
   const { billing, journal } = setUp(code ? { fakeApi: { faults: [status(code)] } } : { client: SIGNED_OUT })
   billing.start()
   await queue(billing, 60)

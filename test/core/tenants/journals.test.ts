@@ -14,6 +14,7 @@ import { createFakeApi } from 'billonce/testing'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, onTestFinished, test, vi } from 'vitest'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
@@ -63,7 +64,7 @@ function setUp(journal: JournalStore) {
 }
 
 // Only on Linux can a worker tell that the holder of a lease has died.
-test.runIf(process.platform === 'linux').each(['SQLite', 'PostgreSQL'])(
+test.runIf(process.platform === 'linux').each(casesOfRun(['SQLite', 'PostgreSQL']))(
   'delivers every tenant of a killed worker on %s',
   async (name) => {
     const path = join(folder, 'killed.sqlite')

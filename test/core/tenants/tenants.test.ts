@@ -8,6 +8,7 @@ import type { TenantsOptions } from 'billonce/tenants'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { ReceiverOptions } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, BASE_URL, coffee, settled, virtualTime } from '../../support/world.ts'
 import { createTelemetry } from '../../telemetry/in-memory-sdk.ts'
 import { createJournalError, interceptJournal } from '../delivery/fault-injection.ts'
@@ -296,7 +297,7 @@ describe.each(['start', 'resume'] as const)('%s() does not delay a tenant', (met
     'a server that fails': [{}, { faults: [status(503, { when: ({ body }) => body.includes('bad') })] }],
   }
 
-  test.each(Object.entries(cases))('behind other tenants with %s', async (_name, [options, server]) => {
+  test.each(casesOfRun(Object.entries(cases), 2))('behind other tenants with %s', async (_name, [options, server]) => {
     const { tenants, fakeApi, leave } = setUp(options, server)
     await leave(listScopes(20, 'bad'), 2)
     await leave(['good'], 5)

@@ -1,4 +1,5 @@
 /** Runs the transport tests on other versions of Node, because each ships its own `fetch`. */
+// @module-tag long
 import { execFile } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'

@@ -10,6 +10,7 @@ import { startServer } from 'billonce/testing/server'
 import type { ServerOptions } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { coffee, listAllEntries, setUp } from '../../support/world.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 
@@ -118,11 +119,13 @@ describe.each<[string, typeof fetch | undefined, object]>([
     await new Promise((resolve) => server.close(resolve))
   })
 
-  test.each([
-    ['with no byte', stall({ attempt: 1 })],
-    ['after its headers', stall({ attempt: 1, after: 'headers' })],
-    ['with no byte and without the effect', stall({ attempt: 1, afterEffect: false })],
-  ])('times out a response that stalls %s', { tags: fetchOfUser ? ['full'] : [] }, async (_what, fault) => {
+  test.each(
+    casesOfRun([
+      ['with no byte', stall({ attempt: 1 })],
+      ['after its headers', stall({ attempt: 1, after: 'headers' })],
+      ['with no byte and without the effect', stall({ attempt: 1, afterEffect: false })],
+    ]),
+  )('times out a response that stalls %s', { tags: fetchOfUser ? ['full'] : [] }, async (_what, fault) => {
     // Long enough for the second attempt on a busy machine.
     await using world = await over(fetchOfUser, [fault], {}, { attemptTimeoutMs: 1000 })
     const began = performance.now()

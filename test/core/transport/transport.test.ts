@@ -27,6 +27,7 @@ import { journaledFetch, stripeApi } from 'billonce/fetch'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { undiciFetch } from 'billonce/undici'
+import { casesOfRun } from '../../support/length.ts'
 import { coffee, listAllEntries, setUp } from '../../support/world.ts'
 
 const [major = '', minor] = (process.versions['undici'] ?? '').split('.')
@@ -411,10 +412,12 @@ describe.each<[string, () => typeof fetch | undefined]>([
         else pipeline(blanks, response, () => {})
       }
 
-    test.each([
-      ['plain', false],
-      ['compressed', true],
-    ])('to a charge, %s', async (_how, isCompressed) => {
+    test.each(
+      casesOfRun([
+        ['plain', false],
+        ['compressed', true],
+      ]),
+    )('to a charge, %s', async (_how, isCompressed) => {
       const { billing, server } = await serve(endless(isCompressed))
       const closed = new Promise((resolve) => server.once('connection', (socket) => socket.once('close', resolve)))
       expect(await billing.charge(coffee, order)).toMatchObject({ status: 'unknown', delivery: 'continues' })

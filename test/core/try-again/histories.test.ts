@@ -4,7 +4,7 @@
  */
 import { createBillingClient, memoryJournal, RevisionRefusedError } from 'billonce'
 import { expect, test } from 'vitest'
-import { isFull, isLong } from '../../support/length.ts'
+import { casesOfRun, isFull, isLong } from '../../support/length.ts'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createDialect, ShopServer, withCard } from './server.ts'
 import type { Middleware } from './server.ts'
@@ -103,7 +103,7 @@ const SETUPS = (['shared', 'local'] as const).flatMap((operationIds) =>
   SERVERS.map((server) => ({ ...server, operationIds })),
 )
 
-test.each(SETUPS)('an order is charged once with %j', async (setup) => {
+test.each(casesOfRun(SETUPS, 3))('an order is charged once with %j', async (setup) => {
   const faults: string[] = []
   const hasThreeSteps = setup.operationIds === 'shared' ? isFull : isLong
 

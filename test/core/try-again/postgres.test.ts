@@ -94,23 +94,27 @@ test('enqueueIn opens the next revision only if its transaction commits', async 
   expect(server.effects).toMatchObject([{ paymentMethod: 'good-2' }])
 })
 
-test.runIf(hasReleases())('0.14.0 delivers the card that follows its decline, and sends no other', async () => {
-  const { billing, enqueue, pool, server } = await setUpShop()
-  const release = await loadRelease<typeof Billonce & typeof Postgres>('0.14.0', 'billonce', 'billonce/postgres')
-  await using previous = release.createBillingClient({
-    baseUrl: BASE_URL,
-    scope: SCOPE,
-    journal: release.postgresJournal({ pool, schema: 'billonce' }),
-    dialect: createDialect({}, release.apiDialect),
-    fetch: server.fetch,
-  })
-  await previous.charge(withCard('bad'), { operationId: 'order-1' })
+test.runIf(hasReleases())(
+  '0.14.0 delivers the card that follows its decline, and sends no other',
+  { tags: 'full' },
+  async () => {
+    const { billing, enqueue, pool, server } = await setUpShop()
+    const release = await loadRelease<typeof Billonce & typeof Postgres>('0.14.0', 'billonce', 'billonce/postgres')
+    await using previous = release.createBillingClient({
+      baseUrl: BASE_URL,
+      scope: SCOPE,
+      journal: release.postgresJournal({ pool, schema: 'billonce' }),
+      dialect: createDialect({}, release.apiDialect),
+      fetch: server.fetch,
+    })
+    await previous.charge(withCard('bad'), { operationId: 'order-1' })
 
-  await enqueue('good-1')
-  await previous.resume()
+    await enqueue('good-1')
+    await previous.resume()
 
-  const paid = { status: 'succeeded', revision: 2, source: 'journal' }
-  expect(await previous.charge(withCard('good-2'), { operationId: 'order-1', revision: 3 })).toMatchObject(paid)
-  expect(await billing.charge(withCard('good-3'), again)).toMatchObject(paid)
-  expect(server.effects).toMatchObject([{ paymentMethod: 'good-1' }])
-})
+    const paid = { status: 'succeeded', revision: 2, source: 'journal' }
+    expect(await previous.charge(withCard('good-2'), { operationId: 'order-1', revision: 3 })).toMatchObject(paid)
+    expect(await billing.charge(withCard('good-3'), again)).toMatchObject(paid)
+    expect(server.effects).toMatchObject([{ paymentMethod: 'good-1' }])
+  },
+)

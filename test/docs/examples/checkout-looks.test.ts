@@ -2,6 +2,7 @@
  * Layout and accessibility of the checkout example: wide and narrow, light and dark, and by keyboard. A screenshot of
  * each state is saved in test-results/checkout.
  */
+// @module-tag long
 import { mkdirSync } from 'node:fs'
 import { join } from 'node:path'
 import axe from 'axe-core'

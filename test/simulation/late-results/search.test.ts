@@ -3,6 +3,7 @@
  * invariants.ts for what is searched, and limits.ts for the exceptions.
  */
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { STATE_FAULTS, STEP_FAULTS } from './invariants.ts'
 import type { Fault } from './invariants.ts'
 import { LIMITS } from './limits.ts'
@@ -61,7 +62,7 @@ function searchAll(servers: readonly Server[], conditions: Conditions) {
 test('results may arrive in any order at two processes, if payments have IDs of their own', () => {
   const servers = SERVERS.filter(({ ids, replays }) => ids === 'distinct' && replays === 'first')
 
-  const { shortestHistories } = searchAll(servers, { hasTwoProcesses: true })
+  const { shortestHistories } = searchAll(casesOfRun(servers), { hasTwoProcesses: true })
 
   expect(shortestHistories).toEqual({})
 })

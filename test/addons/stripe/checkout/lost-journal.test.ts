@@ -40,10 +40,12 @@ async function openAndLose(shop: HostedShop, loss: (typeof LOSSES)[number], cust
 describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({ loss, customer }))))(
   'journal $loss, customer: $customer',
   ({ loss, customer }) => {
-    test.each([
-      ['the same parameters', {}, 5000],
-      ['other parameters', { stripe: { ...TWO_PACKS, locale: 'de' } }, 10_000],
-    ])('charges once when checkout() is called with %s while a session is open', async (_, params, amount) => {
+    test.each(
+      casesOfRun([
+        ['the same parameters', {}, 5000],
+        ['other parameters', { stripe: { ...TWO_PACKS, locale: 'de' } }, 10_000],
+      ]),
+    )('charges once when checkout() is called with %s while a session is open', async (_, params, amount) => {
       const shop = new HostedShop()
       const { lose } = await openAndLose(shop, loss, customer)
       await lose(1000)

@@ -91,7 +91,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
 describe('after a create that Stripe has rejected', () => {
   const ARCHIVED = { line_items: [{ price: 'price_gone', quantity: 1 }] }
 
-  test('the note of the release 0.4.0 leads to no placeholder payment', async () => {
+  test('the note of the release 0.4.0 leads to no placeholder payment', { tags: 'full' }, async () => {
     const { shop, calls, versions } = setUp({}, createWithPlaceholders)
 
     await shop.checkout({ stripe: ARCHIVED }, versions.previous)
@@ -107,6 +107,7 @@ describe('after a create that Stripe has rejected', () => {
 
   test.each(['kept', 'lost', 'lost and rebuilt'])(
     'its placeholder payment is left alone if the journal is %s',
+    { tags: 'full' },
     async (journal) => {
       const { shop, calls, versions } = setUp({}, createWithPlaceholders)
 

@@ -56,7 +56,7 @@ test.for([
   ['a deleted customer', rejectParam('customer'), 'refused'],
   ['a removed card', rejectParam('payment_method'), 'declined'],
   ['an expired key', expiredKey(), 'refused'],
-] as const)('a day of runs with %s leaves 64 revisions instead of 301', async ([, fault, status]) => {
+] as const)('a day of runs with %s leaves 64 revisions instead of 301', { tags: 'full' }, async ([, fault, status]) => {
   const { shop, card, getRevision, expectPaidOnce } = await setUp(fault)
 
   for (let run = 0; run < 288; run += 1) {

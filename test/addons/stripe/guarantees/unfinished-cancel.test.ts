@@ -1,5 +1,6 @@
 /** A `cancel` that cannot reach Stripe still stops the payment attempts that are pending. */
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../../support/length.ts'
 import { hasReleases } from '../../../support/releases.ts'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
@@ -72,7 +73,7 @@ function startSlowProcess(shop: Shop) {
   return { payments, exit: () => settled(payments.close().then(() => (hasExited = true))) }
 }
 
-describe.each(['at once', 'at the confirm'] as const)('an outage that begins %s', (begins) => {
+describe.each(casesOfRun(['at once', 'at the confirm'] as const))('an outage that begins %s', (begins) => {
   test.each([
     ['throws', cancelInOutage],
     ['is forced, and throws', (shop: Shop) => cancelInOutage(shop, { force: { by: 'Ada', why: 'has left' } })],
