@@ -1,4 +1,5 @@
 /** During a deploy, `retryAll` shares the journal with processes of the previous release. */
+// @module-tag full
 import type * as Billonce from 'billonce'
 import { findAlerts, retryAll } from 'billonce/admin'
 import type * as Admin from 'billonce/admin'

@@ -1,3 +1,4 @@
+// @module-tag full
 import { once } from 'node:events'
 import { PassThrough } from 'node:stream'
 import { setLogger } from 'billonce'

@@ -1,4 +1,5 @@
 /** Two server processes with `checkoutRoutes` share a journal in PostgreSQL. No webhooks are delivered. */
+// @module-tag full
 import { expect, onTestFinished, test } from 'vitest'
 import { isFull } from '../support/length.ts'
 import { newDatabase } from '../support/postgres.ts'

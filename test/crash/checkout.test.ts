@@ -69,7 +69,7 @@ describe.each(MOMENTS)('killed %s', (moment) => {
       return { provider, server, finish }
     }
 
-    test('without start(), the repeated try gets its result', { tags }, async () => {
+    test('without start(), the repeated try gets its result', { tags: ['full', ...tags] }, async () => {
       const { server, finish } = await crash(false)
       expect(await server.pay(ORDER, token)).toBe(posted)
       await finish()

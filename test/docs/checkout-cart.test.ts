@@ -343,7 +343,7 @@ test('a free order at Stripe claims the cart', async () => {
   expect([...shop.parcels.values()]).toEqual([free])
 })
 
-describe('a session that is open during the upgrade', () => {
+describe('a session that is open during the upgrade', { tags: 'full' }, () => {
   const old = { id: 'old-cart', terms: TEA }
   let database: PostgresServer
   let client: pg.Client

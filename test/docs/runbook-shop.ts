@@ -60,7 +60,7 @@ export function openShop(journal: JournalStore, location: string, api: Receiver 
     stalled,
     readRows: async (command?: string) => jsonLines((await run(command, '--json')).stdout),
     queue: (operationId: string, amount = 900) => stalled.charge(buildCharge(operationId, amount), { operationId }),
-    async charge(operationId: string, amount = 900, fault?: Fault) {
+    async charge(this: void, operationId: string, amount = 900, fault?: Fault) {
       if (fault) api.faults.add(fault)
       await billing.charge(buildCharge(operationId, amount), { operationId })
       api.faults.clear()

@@ -11,7 +11,6 @@ import { repositoryRoot } from '../support/bundle.ts'
 import { CHARGE_MODULE, CHARGED_ONCE, evaluate, NO_REQUIRE_ESM } from '../support/commonjs.ts'
 import { copyTree, removeTree } from '../support/files.ts'
 import { installPackage } from '../support/installed-package.ts'
-import { casesOfRun } from '../support/length.ts'
 import { isInstalled } from '../support/runtimes.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'billonce-commonjs-'))
@@ -80,12 +79,10 @@ describe('without require of ES modules', () => {
   })
 })
 
-describe.each(
-  casesOfRun([
-    ['require', 'import'],
-    ['import', 'require'],
-  ]),
-)('the copy from %s, beside the copy from %s,', (loadOne, loadOther) => {
+describe.each([
+  ['require', 'import'],
+  ['import', 'require'],
+])('the copy from %s, beside the copy from %s,', (loadOne, loadOther) => {
   test('gives the other its logger and test journal, and accepts its client', () => {
     const result = runWithFlag(`
       await ${loadOne}('billonce/testing/setup')

@@ -2,6 +2,7 @@
  * Runs an app in a V8 context that has only what Hermes and React Native offer. No phone runs it: there is no Hermes
  * runtime on npm, only its compiler.
  */
+// @module-tag full
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -16,7 +17,6 @@ import { blocksOf, textOf } from '../docs/markdown.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { removeTree } from '../support/files.ts'
 import { installApp } from '../support/install-app.ts'
-import { casesOfRun } from '../support/length.ts'
 
 /** Built-ins that V8 has and that some version of Hermes lacks. Web APIs are absent from a new context anyway. */
 const REMOVE_BUILT_INS = `
@@ -129,7 +129,7 @@ async function bundleSources(contents = APP, natives: Record<string, string> = {
   return outputFiles[0]!.text
 }
 
-test('bills each write once without the features that React Native lacks', { tags: 'full' }, async () => {
+test('bills each write once without the features that React Native lacks', async () => {
   const { send, run, expectBilledOnce } = setUpPhone()
   expectBilledOnce(await run(await bundleSources(), createWebApis(send)))
 })
@@ -163,12 +163,10 @@ test("the manual's setup delivers a write that was queued offline", async () => 
   expect(ledger.effects).toHaveLength(1)
 })
 
-test.each(
-  casesOfRun([
-    ['crypto', 'react-native-get-random-values'],
-    ['TextDecoder', '@bacons/text-decoder'],
-  ]),
-)('names the polyfill for %s, and sends nothing', async (name, polyfill) => {
+test.each([
+  ['crypto', 'react-native-get-random-values'],
+  ['TextDecoder', '@bacons/text-decoder'],
+])('names the polyfill for %s, and sends nothing', async (name, polyfill) => {
   const { send, run, ledger } = setUpPhone()
   await expect(run(await bundleSources(), { ...createWebApis(send), [name]: undefined })).rejects.toMatchObject({
     code: 'ERR_INVALID_INPUT',

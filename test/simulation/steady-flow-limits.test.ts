@@ -1,6 +1,6 @@
 /** Rate limits, hanging requests and a backlog of bad writes are not outages. */
+// @module-tag full
 import { describe, expect, test } from 'vitest'
-import { casesOfRun } from '../support/length.ts'
 import { expectAllBilled, flow, getDelayMs } from './liveness/flows.ts'
 import { MINUTE_MS } from './liveness/plan.ts'
 import type { Setting } from './liveness/plan.ts'
@@ -52,13 +52,10 @@ describe('background delivery', { timeout: 900_000 }, () => {
     expect(getDelayMs(await expectAllBilled({}, steps))).toBeLessThan(MINUTE_MS)
   })
 
-  test.each(casesOfRun([5, 20]))(
-    'still holds new writes when all requests time out for %i minutes',
-    async (minutes) => {
-      const outage = [set({ network: 'silent' }), flow(minutes * MINUTE_MS, 500, 0, { everyMs: 5000 })]
-      await expectAllBilled({}, [flow(MINUTE_MS, 500, 0), ...outage])
-    },
-  )
+  test.each([5, 20])('still holds new writes when all requests time out for %i minutes', async (minutes) => {
+    const outage = [set({ network: 'silent' }), flow(minutes * MINUTE_MS, 500, 0, { everyMs: 5000 })]
+    await expectAllBilled({}, [flow(MINUTE_MS, 500, 0), ...outage])
+  })
 
   test.each([1, 2])('reads what is due, and not all bad writes (%i workers)', FULL, async (workers) => {
     const steps = [...write(600, { poison: 500 }), flow(30 * MINUTE_MS, 500, 0.1, { everyMs: 2000 })]

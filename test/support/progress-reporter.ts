@@ -7,6 +7,7 @@ import type { Reporter, TestCase, TestModule, TestSpecification } from 'vitest/n
 
 const INTERVAL_MS = 20_000
 
+// oxlint-disable-next-line import/no-default-export -- vitest loads a reporter's default export
 export default class ProgressReporter implements Reporter {
   readonly #step = process.env['BILLONCE_PROGRESS_STEP'] ?? 'tests'
   /** The file descriptor of the real output. */

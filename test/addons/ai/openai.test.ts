@@ -1,4 +1,5 @@
 /** The middleware around OpenAI's real adapter, against a local server. */
+// @module-tag full
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { ServerResponse } from 'node:http'

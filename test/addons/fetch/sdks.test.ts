@@ -59,7 +59,7 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
     expect(provider.effects).toHaveLength(1)
   })
 
-  test('finishes a refund whose process was killed after sending', length, async () => {
+  test('finishes a refund whose process was killed after sending', { tags: ['full', ...length.tags] }, async () => {
     const { sdk, provider, start } = await setUp(name)
     const worker = start()
     provider.after = () => void worker.kill('SIGKILL')

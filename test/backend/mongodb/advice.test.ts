@@ -1,4 +1,5 @@
 /** Each test breaks a collection with a paid and a waiting order, and follows the section that the error names. */
+// @module-tag full
 import type { JournalStore } from 'billonce/extend'
 import { mongoJournal } from 'billonce/stores/mongodb'
 import mongoose from 'mongoose'
@@ -74,7 +75,7 @@ test('a dropped collection is restored, and its waiting writes are looked up', a
   await shop.expectBilledOnce([...ORDERS, 'paid-since'], ['paid-since'])
 })
 
-test('a missing index needs only a restart', { tags: 'full' }, async () => {
+test('a missing index needs only a restart', async () => {
   await collection.dropIndex('newest')
   await expectRepairAdvice(shop.resume(running))
 
@@ -92,7 +93,7 @@ test('a conflicting index is dropped', async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test("another program's documents are moved out", { tags: 'full' }, async () => {
+test("another program's documents are moved out", async () => {
   await collection.dropIndexes()
   await collection.insertMany([{ _id: 'one' }, { _id: 'two' }])
   await expectRepairAdvice(restart())
@@ -102,7 +103,7 @@ test("another program's documents are moved out", { tags: 'full' }, async () => 
   await shop.expectBilledOnce(ORDERS)
 })
 
-test('a collection with a collation is copied', { tags: 'full' }, async () => {
+test('a collection with a collation is copied', async () => {
   await database.renameCollection(NAME, 'dump')
   await database.createCollection(NAME, { collation: { locale: 'en' } })
   await copyCollection('dump', NAME)
@@ -114,7 +115,7 @@ test('a collection with a collation is copied', { tags: 'full' }, async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test('an unreadable header is restored alone', { tags: 'full' }, async () => {
+test('an unreadable header is restored alone', async () => {
   const backup = await collection.findOne({ _id: 'header' })
   await collection.updateOne({ _id: 'header' }, { $unset: { bornAtMs: true } })
   await expectRepairAdvice(restart())
@@ -124,7 +125,7 @@ test('an unreadable header is restored alone', { tags: 'full' }, async () => {
   await shop.expectBilledOnce(ORDERS)
 })
 
-test('a full database gets space without losing the journal', { tags: 'full' }, async () => {
+test('a full database gets space without losing the journal', async () => {
   const data = { failCommands: ['insert'], errorCode: 14_031 }
   await client.db('admin').command({ configureFailPoint: 'failCommand', mode: { times: 1 }, data })
   await expect(shop.pay('new')).rejects.toThrow(/keep.*billonce_journal/)

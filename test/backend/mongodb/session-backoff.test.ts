@@ -1,4 +1,5 @@
 /** Listings skip payment sessions in backoff, also in a journal that 0.11.0 shares. */
+// @module-tag full
 import { findAlerts } from 'billonce/admin'
 import { mongoJournal } from 'billonce/stores/mongodb'
 import mongoose from 'mongoose'

@@ -15,6 +15,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { inspect } from 'node:util'
 import pg from 'pg'
 import { afterEach, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { findSqlState } from '../../../src/backend/postgres/transaction-query.ts'
 import { testCreditsInCallbacks } from '../../addons/credits/callbacks-suite.ts'
 import { testLateWrites } from './late-writes.ts'
@@ -218,7 +219,7 @@ export function testOrm(
       return { stripe, payments, pay }
     }
 
-    test.each(faults)('fulfills the order once if onPaid %s', async (_, fault) => {
+    test.each(casesOfRun(faults))('fulfills the order once if onPaid %s', async (_, fault) => {
       const grant = failOnce(fault)
       const { payments, pay } = setUp({ onPaid: (id, _payment, tx) => grant(tx, id) })
 
@@ -396,7 +397,7 @@ export function testOrm(
       })
     const account = { account: 'ada' }
 
-    test.each(faults)('applies a request once if its handler %s', async (_, fault) => {
+    test.each(casesOfRun(faults))('applies a request once if its handler %s', async (_, fault) => {
       const inbox = createOrmInbox()
       const grant = failOnce(fault)
       const text = `$1 ? \\? :a 'b'`
@@ -441,7 +442,7 @@ export function testOrm(
       expect(await (await inbox.once(post(), account, () => ({}))).json()).toMatchObject({ by: 'pg' })
     })
 
-    test.each(faults)('handles an event once if its handler %s', async (_, fault) => {
+    test.each(casesOfRun(faults))('handles an event once if its handler %s', async (_, fault) => {
       const inbox = createOrmInbox()
       const grant = failOnce(fault)
       const source = { name: 'sender', read: () => [{ id: 'evt_1', event: { grant: 'event' } }] }

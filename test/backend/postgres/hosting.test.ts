@@ -1,4 +1,5 @@
 /** The journal and the inbox in production setups: replicas, failovers, standbys, poolers and restricted roles. */
+// @module-tag full
 import { createInbox } from 'billonce/inbox'
 import { postgresJournal } from 'billonce/postgres'
 import type { PostgresPool } from 'billonce/postgres'

@@ -1,4 +1,5 @@
 /** Lists and alerts on PostgreSQL: they read index ranges, and give the same result on tables without those indexes. */
+// @module-tag full
 import { acknowledgeAlert, findAlerts, recordEvidence } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
@@ -110,7 +111,7 @@ const READS: Readonly<Record<string, (store: JournalStore) => Promise<unknown>>>
   'the counts': async (store) => await store.countByState?.({}),
 }
 
-test('finds every kind of alert among the other entries', { tags: 'full' }, async () => {
+test('finds every kind of alert among the other entries', async () => {
   const alerts = await findAlerts(journal, { olderThanMs: 0 })
 
   expect(

@@ -1,4 +1,5 @@
 /** `correctStatus` with the responses of Apollo Server, tRPC and Express, over HTTP. */
+// @module-tag full
 import { once } from 'node:events'
 import type { AddressInfo } from 'node:net'
 import { ApolloServer } from '@apollo/server'

@@ -131,24 +131,28 @@ describe.each(
     ['without keys', standard({ withoutKey: ['usage'] })],
   ]),
 )('writes %s', (_name, dialect) => {
-  test.each(casesOfRun(Object.entries(PORTALS)))('a network that %s costs one write a day', async (name, network) => {
-    const device = setUpDevice(network, { dialect })
+  test.each(casesOfRun(Object.entries(PORTALS)))(
+    'a network that %s costs one write a day',
+    { tags: 'full' },
+    async (name, network) => {
+      const device = setUpDevice(network, { dialect })
 
-    for (let launch = 0; launch < 4 * 4; launch += 1) {
-      await device.use(1, 20_000)
-      await settled(device.launch().resume())
-      await advanceTime(DAY_MS / 4)
-    }
-    const { pending = 0 } = await device.countStates()
-    // These writes get no response at all, so the first response to a probe is worth a test write.
-    const extra = name.includes('offline page') ? 1 : 0
-    expect(16 - pending).toBe(4 + extra)
+      for (let launch = 0; launch < 4 * 4; launch += 1) {
+        await device.use(1, 20_000)
+        await settled(device.launch().resume())
+        await advanceTime(DAY_MS / 4)
+      }
+      const { pending = 0 } = await device.countStates()
+      // These writes get no response at all, so the first response to a probe is worth a test write.
+      const extra = name.includes('offline page') ? 1 : 0
+      expect(16 - pending).toBe(4 + extra)
 
-    device.network = device.working
-    await device.use(0)
-    expect(await device.countStates()).not.toHaveProperty('pending')
-    expect(device.ledger.effects.length).toBeGreaterThanOrEqual(pending)
-  })
+      device.network = device.working
+      await device.use(0)
+      expect(await device.countStates()).not.toHaveProperty('pending')
+      expect(device.ledger.effects.length).toBeGreaterThanOrEqual(pending)
+    },
+  )
 
   test.each([failing, PORTALS['redirects to a portal']!])(
     'one failure does not hold up a healthy server',

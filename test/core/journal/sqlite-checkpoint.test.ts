@@ -1,4 +1,5 @@
 /** The checkpoint that brings the main file of a quiet process up to date. */
+// @module-tag full
 import { copyFileSync, mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
@@ -8,7 +9,6 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { JournalFile } from '../../../src/core/journal/sqlite/file.ts'
 import { GroupCommit } from '../../../src/core/journal/sqlite/group-commit.ts'
 import { removeTree } from '../../support/files.ts'
-import { casesOfRun } from '../../support/length.ts'
 import { startProgram } from './programs.ts'
 import type { Program } from './programs.ts'
 
@@ -53,7 +53,7 @@ test('the main file alone has the entries of two quiet processes that were kille
   expect(countInMainFile(path)).toBe(10)
 })
 
-test('a long reader delays the checkpoint, but no write', { tags: 'full' }, async () => {
+test('a long reader delays the checkpoint, but no write', async () => {
   const path = createPath()
   await start('close-and-end', path)
   const reader = new DatabaseSync(path)
@@ -69,7 +69,7 @@ test('a long reader delays the checkpoint, but no write', { tags: 'full' }, asyn
   await expect.poll(() => countInMainFile(path)).toBe(8)
 })
 
-test.for(casesOfRun(['end', 'close-and-end']))('a script does not wait for the checkpoint: %s', async (command) => {
+test.for(['end', 'close-and-end'])('a script does not wait for the checkpoint: %s', async (command) => {
   const { ended } = await start(command, createPath())
 
   expect(await ended).toMatchObject({ code: 0 })

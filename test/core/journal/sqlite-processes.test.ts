@@ -64,7 +64,7 @@ test('eight processes complete 200 operations each without lock errors', { tags:
   expectIntact()
 })
 
-test('two competing processes never lease the same entry', async () => {
+test('two competing processes never lease the same entry', { tags: 'full' }, async () => {
   const keys = await opened(async (journal) => {
     const entries = Array.from({ length: 300 }, (_, index) => sampleEntry({ operationId: `order-${index}` }))
     await Promise.all(entries.map((entry) => journal.insert(entry, [])))

@@ -100,42 +100,46 @@ describe("settle: 'lazy'", () => {
     }
   })
 
-  test.skipIf(!canTrace)('delays the fsync only for receipts, not for attempts or rejections', async () => {
-    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+  test.skipIf(!canTrace)(
+    'delays the fsync only for receipts, not for attempts or rejections',
+    { tags: 'full' },
+    async () => {
+      const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
 
-    try {
-      const program = await bundleProgram(join(import.meta.dirname, 'programs/lazy.ts'))
-      const counts = { flushed: 0, lazy: 0 }
-      let mostLazy = 0
-      for (const settle of ['flushed', 'lazy'] as const) {
-        const trace = join(folder, `${settle}.trace`)
-        const traced = [...nodeArguments, program, join(folder, `${settle}.sqlite`), settle]
-        const calls = ['-f', '--seccomp-bpf', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
-        await promisify(execFile)('strace', [...calls, process.execPath, ...traced])
-        // Count the fsyncs between two marks.
-        const lines = readFileSync(trace, 'utf8').split('\n')
-        const isFlush = (line: string): boolean =>
-          /(?:fsync|fdatasync)(?:\(| resumed)/.test(line) && line.endsWith(' = 0')
-        const between = (from: string, to: string): number =>
-          lines
-            .slice(
-              lines.findIndex((line) => line.includes(`mark ${from}`)),
-              lines.findIndex((line) => line.includes(`mark ${to}`)),
-            )
-            .filter(isFlush).length
-        counts[settle] = between('receipts', 'waited')
-        // One fsync per 50 ms, so more on a slow machine. A checkpoint adds two.
-        const [, tookMs = 0] = / after (\d+) ms/.exec(lines.find((line) => line.includes('mark waited')) ?? '') ?? []
-        mostLazy = 4 + Number(tookMs) / 50
-        expect(between('begin', 'begun')).toBeGreaterThanOrEqual(20)
-        expect(between('refusals', 'refused')).toBeGreaterThanOrEqual(20)
-        // The timer syncs the last receipt.
-        expect(between('receipts', 'waited')).toBeGreaterThanOrEqual(1)
+      try {
+        const program = await bundleProgram(join(import.meta.dirname, 'programs/lazy.ts'))
+        const counts = { flushed: 0, lazy: 0 }
+        let mostLazy = 0
+        for (const settle of ['flushed', 'lazy'] as const) {
+          const trace = join(folder, `${settle}.trace`)
+          const traced = [...nodeArguments, program, join(folder, `${settle}.sqlite`), settle]
+          const calls = ['-f', '--seccomp-bpf', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
+          await promisify(execFile)('strace', [...calls, process.execPath, ...traced])
+          // Count the fsyncs between two marks.
+          const lines = readFileSync(trace, 'utf8').split('\n')
+          const isFlush = (line: string): boolean =>
+            /(?:fsync|fdatasync)(?:\(| resumed)/.test(line) && line.endsWith(' = 0')
+          const between = (from: string, to: string): number =>
+            lines
+              .slice(
+                lines.findIndex((line) => line.includes(`mark ${from}`)),
+                lines.findIndex((line) => line.includes(`mark ${to}`)),
+              )
+              .filter(isFlush).length
+          counts[settle] = between('receipts', 'waited')
+          // One fsync per 50 ms, so more on a slow machine. A checkpoint adds two.
+          const [, tookMs = 0] = / after (\d+) ms/.exec(lines.find((line) => line.includes('mark waited')) ?? '') ?? []
+          mostLazy = 4 + Number(tookMs) / 50
+          expect(between('begin', 'begun')).toBeGreaterThanOrEqual(20)
+          expect(between('refusals', 'refused')).toBeGreaterThanOrEqual(20)
+          // The timer syncs the last receipt.
+          expect(between('receipts', 'waited')).toBeGreaterThanOrEqual(1)
+        }
+        expect(counts.flushed).toBeGreaterThanOrEqual(20)
+        expect(counts.lazy).toBeLessThan(Math.max(counts.flushed / 2, mostLazy))
+      } finally {
+        removeTree(folder)
       }
-      expect(counts.flushed).toBeGreaterThanOrEqual(20)
-      expect(counts.lazy).toBeLessThan(Math.max(counts.flushed / 2, mostLazy))
-    } finally {
-      removeTree(folder)
-    }
-  })
+    },
+  )
 })

@@ -166,7 +166,7 @@ describe('with start()', () => {
     expect(lists).toBeLessThanOrEqual(5)
   })
 
-  test('retries a write that has backed off for long once more before its key expires', async () => {
+  test('retries a write that has backed off for long once more before its key expires', { tags: 'full' }, async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(500, isBroken)] } })
     billing.start()
 

@@ -48,7 +48,7 @@ describe.runIf(hasChromium)('one charge and one parcel', () => {
     ['with a webhook', false, 20_000, []],
     ['with a lost webhook', true, 120_000, ['long']],
   ])('%s', (_, isLost, timeout, tags) => {
-    test('the customer pays on the hosted page, and closes the tab', { tags }, async () => {
+    test('the customer pays on the hosted page, and closes the tab', { tags: ['full', ...tags] }, async () => {
       const { page, readOffice } = await setUp('/')
       await goToHostedPage(page)
       expect(await readOffice()).toEqual({ charges: 0, parcels: 0 })

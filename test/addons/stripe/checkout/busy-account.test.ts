@@ -1,4 +1,5 @@
 /** An ordinary call reads a fixed number of pages of each list, whatever other customers do. */
+// @module-tag full
 import { prune } from 'billonce/admin'
 import { describe, expect, test, vi } from 'vitest'
 import { casesOfRun } from '../../../support/length.ts'
