@@ -40,7 +40,7 @@ async function setUpShop() {
       transaction.release()
     }
   }
-  return { billing, database, enqueue, pool, server }
+  return { billing, database, enqueue, journal, pool, server }
 }
 
 async function listen(server: ShopServer): Promise<string> {
@@ -118,3 +118,15 @@ test.runIf(hasReleases())(
     expect(server.effects).toMatchObject([{ paymentMethod: 'good-1' }])
   },
 )
+
+test("enqueueIn leaves the declined revision alone, because a failed cleanup would abort the user's transaction", async () => {
+  const { billing, enqueue, journal } = await setUpShop()
+  const { key } = await enqueue('bad')
+  await billing.resume()
+  const declined = await journal.get(BASE_URL, key)
+
+  await enqueue('good-1')
+
+  expect(declined).toMatchObject({ state: 'rejected', notes: { unseen: true } })
+  expect(await journal.get(BASE_URL, key)).toEqual(declined)
+})
