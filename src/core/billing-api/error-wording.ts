@@ -104,6 +104,9 @@ export function classifyMessages(all: readonly string[], status: number, key: st
   if (hint !== 'mismatch' && says(DECLINE)) return undefined
   if (hint) return hint
 
+  // After the code `idempotency_key_missing`, a message such as "This write needs an Idempotency-Key" is not about reuse.
+  if (clauses.some((clause) => clause.includes('idempoten') && clause.includes('missing'))) return undefined
+
   // Most languages keep the word "idempotency". We always send a key, so an error that begins by naming it is probably
   // about its reuse. The exception is a message that quotes the key, which may only say which write was rejected.
   const isAboutKey = messages.some((message) => {

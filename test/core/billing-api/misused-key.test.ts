@@ -112,6 +112,7 @@ describe.each<[string, (text: string) => unknown]>([
 test.each([
   { error: 'no_plan', stack: 'at idempotency.js: conflict' },
   { error: 'no_plan', idempotencyKey: 'key-1' },
+  { error: { code: 'idempotency_key_missing', message: 'This write needs an Idempotency-Key.' } },
   { error: 'The order with the idempotency key key-1 is too old' },
 ])('%j stays a rejection', async (body) => {
   expect(await chargeAgainst(400, body)).toMatchObject(rejected)
