@@ -29,7 +29,8 @@ const billing = createBillingClient({
   },
 })
 
-// Finishes what an earlier run has left open. A worker that keeps running calls start() instead.
+// Continues what an earlier run has left open. A worker that keeps running calls start() instead.
+// A charge that has waited too long is not sent, so also check `npx billonce alerts`.
 await billing.resume()
 
 const orderId = process.argv[2]

@@ -15,6 +15,7 @@ const billing = createBillingClient({
   credentials: { authorization: `Bearer ${process.env['BILLING_TOKEN']}` },
   // Promises that only this journal sends these IDs, so jobs that are older than 23 hours are billed too. Keep the
   // journal on a persistent disk. If it is lost, or another machine has its own, a rerun can bill twice.
+  // So can a run from another folder, unless BILLONCE_JOURNAL is an absolute path.
   operationIds: 'local',
   onSettled: { usage: saveResult, credits: saveResult },
 })

@@ -18,5 +18,6 @@ const outcome = await billing.consumeCredits({ account: 'ada', amount: 5 }, { op
 await billing.close()
 
 // `unwrap` throws unless the spend has succeeded. It may be billed all the same, so rerun the job with the same ID.
+// After a decline and a top-up, that rerun also needs `tryAgain`: see docs/try-again.md.
 const { balance } = unwrap(outcome)
 console.log(`client  succeeded after ${outcome.attempts} attempts, credits left: ${balance}`)

@@ -20,7 +20,7 @@ const payment = await shop.paymentIntents.create({ amount: 4800, currency: 'eur'
 
 const program = new URL('worker.ts', import.meta.url)
 const env = { STRIPE_SECRET_KEY: SECRET_KEY, STRIPE_URL: server.url }
-const args = ['refund:order-991:1', payment.id]
+const args = [crypto.randomUUID(), payment.id]
 const firstWorker = startProgram(program, env, args)
 await firstWorker.exited
 console.log('Stripe  has refunded, and the worker is killed; a day passes')

@@ -23,7 +23,9 @@ const stripe = new Stripe(secretKey, {
 })
 
 console.log(`worker  sends ${refundId}`)
-const refund = await stripe.refunds.create({ payment_intent: paymentId, amount: 500 }, { idempotencyKey: refundId })
+// Keep the prefix. A bare UUID looks like the SDK's own random key and bypasses the journal, so it could refund twice.
+const idempotencyKey = `refund:${refundId}`
+const refund = await stripe.refunds.create({ payment_intent: paymentId, amount: 500 }, { idempotencyKey })
 console.log(`worker  ${refund.id} ${refund.status}`)
 
 await billing.close()
