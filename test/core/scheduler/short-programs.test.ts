@@ -1,8 +1,12 @@
-/** Random short scripts, whose calls, `resume()`, `start()` and `close()` overlap. The server fails once. */
+/** Random short scripts, whose calls, `resume()`, `start()`, `deliverAll` and `close()` overlap. */
 import { apiDialect, createBillingClient, memoryJournal } from 'billonce'
+import type { BillingClient, Outcome } from 'billonce'
+import { deliverAll, DeliveryIncompleteError } from 'billonce/admin'
+import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
+import { HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
 import { fc } from '../../support/fast-check.ts'
 import { isFull, shareOf } from '../../support/length.ts'
 import { BASE_URL, coffee, SCOPE, settled, virtualTime } from '../../support/world.ts'
@@ -43,22 +47,37 @@ const dialect = apiDialect({
       statusPath: 'charges/{id}',
       read: ({ json }) => (json.status === 'succeeded' ? { status: 'succeeded', id: json.id } : undefined),
     },
+    usage: { read: ({ json }) => (json.id ? { status: 'succeeded' } : undefined) },
   },
 })
 
 const sleep = (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, ms))
 
-function setUpScript({ hasTenants, hasHandler, journalMs, latencyMs, fault, failedRequest }: Program) {
+/** What a script meets besides its one failed request. */
+interface Surroundings {
+  /** Responds in place of the server, unless it returns nothing. */
+  readonly intercept?: (body: string) => Promise<Response> | undefined
+  readonly isJournalDown?: () => boolean
+  readonly onCharged?: (outcome: Outcome) => Promise<void>
+}
+
+function setUpScript(program: Program, { intercept, isJournalDown, onCharged }: Surroundings = {}) {
+  const { hasTenants, hasHandler, journalMs, latencyMs, fault, failedRequest } = program
   const { fetch, ledger } = createFakeApi({ latencyMs, faults: [FAULTS[fault](failedRequest)] })
   let isJournalClosed = false
   const memory = memoryJournal()
-  const store = interceptJournal(memory, (_, run) => (isJournalClosed ? Promise.reject(createJournalError()) : run()))
+  const store = interceptJournal(memory, (_, run) =>
+    isJournalClosed || isJournalDown?.() ? Promise.reject(createJournalError()) : run(),
+  )
   const options = {
     baseUrl: BASE_URL,
     journal: slowJournal(store, journalMs),
     dialect,
-    fetch,
-    ...(hasHandler && { onSettled: { charge: () => sleep(200) } }),
+    async fetch(...args: Parameters<typeof fetch>) {
+      const request = new Request(...args)
+      return await (intercept?.(await request.clone().text()) ?? fetch(request))
+    },
+    ...(hasHandler && { onSettled: { charge: (outcome: Outcome) => sleep(200).then(() => onCharged?.(outcome)) } }),
   }
 
   const sender = hasTenants
@@ -127,4 +146,93 @@ test('resume() delivers every write whose call began before it, and close() neve
   const property = fc.asyncProperty(programs, (program) => settled(play(program)))
 
   await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 150 })
+})
+
+const troubles = fc.record({
+  outage: fc.constantFrom('none', 500, 503, 429, 'ECONNREFUSED', 'ECONNRESET', 'journal'),
+  outageAfterMs: fc.oneof(fc.constant(0), fc.nat(300), fc.nat(3000)),
+  outageMs: fc.constantFrom(100, 5000, MINUTE_MS, 10 * MINUTE_MS),
+  /** The status that one more row always gets. */
+  badRow: fc.constantFrom('none', 'none', 'none', 400, 403, 500),
+  /** What the handler of a paid order queues. In a chain, each of three handlers queues another charge. */
+  followUp: fc.constantFrom('nothing', 'count', 'chain'),
+})
+
+type Trouble = typeof troubles extends fc.Arbitrary<infer Value> ? Value : never
+
+function fail(how: number | string): Promise<Response> {
+  if (typeof how === 'string') return Promise.reject(new TypeError('fetch failed', { cause: { code: how } }))
+  return Promise.resolve(Response.json({ error: { code: 'no' } }, { status: how }))
+}
+
+/** Runs the program's steps, and ends with `deliverAll`. */
+async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
+  const { badRow, followUp, outage, outageAfterMs, outageMs } = trouble
+  const downAtMs = Date.now() + outageAfterMs
+  const isDown = () => outage !== 'none' && Date.now() >= downAtMs && Date.now() < downAtMs + outageMs
+  const owed = new Set<string>()
+  let counted = 0
+  let hasHandlerFailed = false
+
+  const { close, getClient, ledger, sender } = setUpScript(program, {
+    isJournalDown: () => outage === 'journal' && isDown(),
+    intercept(body) {
+      if (outage !== 'journal' && isDown()) return fail(outage)
+      return body.includes('bad-row') ? fail(badRow) : undefined
+    },
+    onCharged: (outcome) =>
+      queueFollowUp(outcome).catch((error: unknown) => {
+        hasHandlerFailed = true
+        throw error
+      }),
+  })
+
+  async function charge(billing: BillingClient, operationId: string, action = 'background call'): Promise<void> {
+    // A call that the journal's outage rejects has queued nothing.
+    if (outage !== 'journal') owed.add(operationId)
+    const options = { operationId, background: action !== 'call', tryAgain: action.endsWith('tryAgain') }
+    await billing.charge({ ...coffee, customer: operationId, description: operationId }, options)
+    owed.add(operationId)
+  }
+
+  async function queueFollowUp({ operationId, status: result }: Outcome): Promise<void> {
+    if (result !== 'succeeded') return
+    if (followUp === 'chain' && !operationId.endsWith('-fee-fee-fee')) await charge(getClient(0), `${operationId}-fee`)
+    if (followUp !== 'count') return
+
+    await meter(getClient(0), 'orders', { flushEveryMs: HOUR_MS }).add(1)
+    counted += 1
+  }
+
+  async function begin(action: (typeof ACTIONS)[number], index: number): Promise<unknown> {
+    if (action === 'start') return sender.start()
+    return await (action === 'resume' ? sender.resume() : charge(getClient(index), `order-${index}`, action))
+  }
+
+  if (badRow !== 'none') await charge(getClient(0), 'bad-row').catch(() => {})
+  for (const [index, { action, pause }] of program.steps.entries()) {
+    const ended = begin(action, index).catch(() => {})
+    if (pause !== 'none') await (pause === 'awaited' ? ended : sleep(pause))
+  }
+
+  const error: unknown = await deliverAll(sender).catch((thrown: unknown) => thrown)
+  const effects = ledger.effects.map(({ params }) => params)
+  await close()
+
+  const charged = effects.flatMap(({ description }) => description ?? [])
+  const billedCount = effects.reduce((sum, { quantity = 0 }) => sum + Number(quantity), 0)
+  expect(charged, 'billed at most once').toEqual([...new Set(charged)])
+  // `deliverAll` does not wait for a failed handler to recover.
+  if (hasHandlerFailed && error instanceof DeliveryIncompleteError) return
+
+  const hasBadRow = owed.delete('bad-row')
+  expect(error).toEqual(hasBadRow ? expect.any(DeliveryIncompleteError) : undefined)
+  expect(charged, 'the good rows').toEqual(expect.arrayContaining([...owed]))
+  if (!hasBadRow) expect(billedCount, "the handlers' counts").toBe(counted)
+}
+
+test('deliverAll bills each queued write once, and throws only for a lasting fault', async () => {
+  const property = fc.asyncProperty(programs, troubles, (program, trouble) => settled(playToTheEnd(program, trouble)))
+
+  await fc.assert(property, { numRuns: isFull ? shareOf(4000) : 40 })
 })
