@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import type { EventSource } from 'billonce/inbox'
+import { checkServer } from 'billonce/testing'
 import { afterAll, expect, test } from 'vitest'
 import { removeTree } from '../support/files.ts'
 import { blocksOf, textOf } from './markdown.ts'
@@ -19,10 +20,14 @@ async function run(text: string, change: (code: string) => string): Promise<unkn
   return await import(/* @vite-ignore */ pathToFileURL(path).href)
 }
 
-test('the SQLite example applies a request once', async () => {
-  const { once } = (await run('DatabaseSync', (code) => code.replace('shop.sqlite', ':memory:'))) as {
-    once: (account: string, key: string, body: string, work: () => object) => object
+async function runSqliteExample() {
+  return (await run('DatabaseSync', (code) => code.replace('shop.sqlite', ':memory:'))) as {
+    once: (account: string, key: string, body: string, work: () => object) => { status: number; answer: string }
   }
+}
+
+test('the SQLite example applies a request once', async () => {
+  const { once } = await runSqliteExample()
   let effects = 0
   const work = (): object => ({ balance: 100 - (effects += 1) })
   const fail = (): never => {
@@ -35,6 +40,26 @@ test('the SQLite example applies a request once', async () => {
   expect([once('ada', 'a', '{}', work), once('ada', 'a', '{}', work)]).toEqual([answer, answer])
   expect(once('ada', 'a', '{"b":1}', work)).toMatchObject({ status: 422 })
   expect(effects).toBe(1)
+})
+
+test('the SQLite example passes checkServer', async () => {
+  const { once } = await runSqliteExample()
+  let effects = 0
+  const work = (): object => ({ balance: 100 - (effects += 1) })
+  const fetch: typeof globalThis.fetch = async (url, init) => {
+    const request = new Request(url, init)
+    const { status, answer } = once('ada', request.headers.get('Idempotency-Key') ?? '', await request.text(), work)
+    return new Response(answer, { status, headers: { 'content-type': 'application/json' } })
+  }
+
+  const { advice } = await checkServer({
+    client: { baseUrl: 'https://shop.example', scope: 'ada/test', fetch },
+    write: (billing, options) => billing.consumeCredits({ amount: 1 }, options),
+    changedWrite: (billing, options) => billing.consumeCredits({ amount: 2 }, options),
+    countEffects: () => effects,
+  })
+
+  expect(advice).toEqual([])
 })
 
 test('the GitHub example accepts the signature from GitHub’s docs and rejects others', async () => {

@@ -1,7 +1,9 @@
-/** Two warnings of the manual about a server's responses: the harm that each names, and that its advice prevents it. */
+/** Warnings of the manual about a server's responses: the harm that each names, and that its advice prevents it. */
 import { apiDialect, standard } from 'billonce'
 import type { ApiWrite } from 'billonce'
 import { findAlerts } from 'billonce/admin'
+import { checkServer } from 'billonce/testing'
+import { createStripe } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
 import { DAY_MS } from '../../src/core/model/time.ts'
 import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
@@ -67,4 +69,54 @@ test.each([
 
   expect(outcomes[0].status).toBe('rejected')
   expect(outcomes.filter(({ status }) => status === 'succeeded')).toHaveLength(free)
+})
+
+/** Checks a card route that stores nothing, and passes its key on to Stripe. */
+async function checkCardRoute({ reportsUsedKey }: { reportsUsedKey: boolean }) {
+  const stripe = createStripe()
+  const fetch: typeof globalThis.fetch = async (url, init) => {
+    const request = new Request(url, init)
+    const { amount, currency, paymentMethod } = await request.json()
+    const response = await stripe.fetch('https://api.stripe.com/v1/payment_intents', {
+      method: 'POST',
+      headers: {
+        authorization: 'Bearer sk_test_1',
+        'Idempotency-Key': `ada:${request.headers.get('Idempotency-Key')}`,
+      },
+      body: new URLSearchParams({
+        amount,
+        currency,
+        payment_method: paymentMethod,
+        confirm: 'true',
+        off_session: 'true',
+      }),
+    })
+
+    const { id, status, error } = await response.json()
+    if (response.ok) return Response.json({ id, status })
+    if (reportsUsedKey && response.status === 400 && error.type === 'idempotency_error')
+      return Response.json({ error: { code: 'idempotency_key_reused' } }, { status: 422 })
+    return Response.json({ error: { code: 'internal' } }, { status: 500 })
+  }
+
+  return await settled(
+    checkServer({
+      client: { baseUrl: 'https://shop.example', scope: 'ada/test', fetch },
+      write: (billing, options) => billing.charge({ ...coffee, paymentMethod: 'pm_card_visa' }, options),
+      changedWrite: (billing, options) => billing.charge({ ...coffee, paymentMethod: 'pm_card_mastercard' }, options),
+      countEffects: () => stripe.ledger.charges.length,
+    }),
+  )
+}
+
+test("server.md: a card route passes the check if it sends the provider's error for a used key as a 422", async () => {
+  const { advice } = await checkCardRoute({ reportsUsedKey: true })
+
+  expect(advice).toEqual([])
+})
+
+test("server.md: a card route fails the check if it sends the provider's error for a used key as a 500", async () => {
+  const { advice } = await checkCardRoute({ reportsUsedKey: false })
+
+  expect(advice).toEqual([expect.stringContaining('another body was unknown (no-clear-reply)')])
 })
