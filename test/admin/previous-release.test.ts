@@ -56,7 +56,8 @@ describe.runIf(hasReleases())('beside the previous release', () => {
       const { anotherClient, journal, old, fakeApi } = await fail(reason)
       expect(await settled(retryAll(anotherClient(loggedOut), { reason, ...decision }))).toMatchObject({ waiting: 1 })
       expect(await settled(old.resume())).toMatchObject({ succeeded: 1 })
-      expect([fakeApi.ledger.effects.length, await previous.findAlerts(journal)]).toEqual([1, []])
+      expect(fakeApi.ledger.effects).toHaveLength(1)
+      expect(await previous.findAlerts(journal)).toEqual([])
     })
 
     test.each([1, 2])('is billed once if the old release steps in after journal write %i', async (nth) => {
@@ -76,7 +77,8 @@ describe.runIf(hasReleases())('beside the previous release', () => {
 
       await settled(retryAll(anotherClient({ journal: shared }), { reason, ...decision }))
       expect(writes).toBeGreaterThanOrEqual(nth)
-      expect([fakeApi.ledger.effects.length, await findAlerts(journal)]).toEqual([1, []])
+      expect(fakeApi.ledger.effects).toHaveLength(1)
+      expect(await findAlerts(journal)).toEqual([])
     })
   })
 })

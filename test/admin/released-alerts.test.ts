@@ -46,7 +46,8 @@ describe.runIf(hasReleases())('the previous release', { tags: ['long'] }, () => 
     const [alert] = await findAlerts(shop.journal)
     await acknowledgeAlert(shop.journal, alert as EntryAlert, { by: 'Ada', why: 'shipped by hand' })
     expect(await chargeWithRelease(shop)).toMatchObject({ status: 'paid' })
-    expect([shop.told, shop.stripe.ledger.charges.length]).toEqual([[ID], 1])
+    expect(shop.told).toEqual([ID])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
   test('reports a pruned order that kept its amount as paid', async () => {
@@ -55,6 +56,7 @@ describe.runIf(hasReleases())('the previous release', { tags: ['long'] }, () => 
     await prune(openAdminClient(shop), { bodiesAfterMs: 0 })
     expect(JSON.stringify((await entryOf(shop))?.expected)).toContain('5000')
     expect(await chargeWithRelease(shop)).toMatchObject({ status: 'paid' })
-    expect([shop.told, shop.stripe.ledger.charges.length]).toEqual([[ID], 1])
+    expect(shop.told).toEqual([ID])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 })

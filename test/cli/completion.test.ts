@@ -20,7 +20,8 @@ test.each([
   ['backup ', ''],
 ])('completes "%s" with "%s"', async (line, offered) => {
   const { code, stdout } = await billonce(['__complete', '--', ...line.split(' ')])
-  expect([code, stdout.trim().replaceAll('\n', ' ')]).toEqual([0, offered])
+  expect(code).toBe(0)
+  expect(stdout.trim().replaceAll('\n', ' ')).toEqual(offered)
 })
 
 test('rejects an unknown shell and lists the supported ones', async () => {

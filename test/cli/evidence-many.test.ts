@@ -59,10 +59,10 @@ afterEach(() => {
 
 test('records each entry once, however it is named', async () => {
   const { code, stdout } = await run(['evidence', 'job-1', keys[0]!, '-', ...notApplied], `\r\n${keys[1]}\r\n`)
-  expect([code, stdout]).toEqual([
-    0,
+  expect(code).toBe(0)
+  expect(stdout).toBe(
     'usage:job-1 revision 1 is now rejected (not-applied).\nusage:job-2 revision 1 is now rejected (not-applied).\n',
-  ])
+  )
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
 })
 
@@ -188,7 +188,8 @@ test.each([
 test('advises CSV for an Excel file', async () => {
   await run(['export', '--output', folder.file('list.xlsx')])
   const { code, stderr } = await run(['evidence', '-', ...notApplied], readFileSync(folder.file('list.xlsx')))
-  expect([code, stderr]).toEqual([2, expect.stringContaining('Save it as CSV')])
+  expect(code).toBe(2)
+  expect(stderr).toContain('Save it as CSV')
 })
 
 test('does not apply a row to the same key at another endpoint', async () => {
@@ -223,7 +224,8 @@ test('does not take a quoted operation ID with a space for a title', async () =>
 
 test('reports an unknown key, and records the others', async () => {
   const { code, stderr } = await run(['evidence', 'job-1', 'typo', 'job-3', ...notApplied, '--json'])
-  expect([code, jsonLines(stderr)]).toMatchObject([4, [{ error: { code: 'ERR_NOT_FOUND', ref: 'typo' } }]])
+  expect(code).toBe(4)
+  expect(jsonLines(stderr)).toMatchObject([{ error: { code: 'ERR_NOT_FOUND', ref: 'typo' } }])
   expect(await listStates()).toEqual(['rejected', 'unknown', 'rejected', 'succeeded'])
 })
 
@@ -281,7 +283,8 @@ test.each([[['job-1']], [['job-1', 'job-2', 'billed', 'typo']]])(
     const dry = await run([...args, '--dry-run'])
     expect(await listStates()).toEqual(UNCHANGED)
     const real = await run(args)
-    expect([dry.code, dry.stdout]).toEqual([real.code, real.stdout.replaceAll('is now', 'would become')])
+    expect(dry.code).toEqual(real.code)
+    expect(dry.stdout).toEqual(real.stdout.replaceAll('is now', 'would become'))
   },
 )
 

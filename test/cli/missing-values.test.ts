@@ -30,7 +30,8 @@ test.each([
   ['--schema --json list', '--schema'],
 ])('rejects %s', async (line, option) => {
   const { code, stderr } = await run(line)
-  expect([code, stderr]).toEqual([2, expect.stringContaining(`${option} needs a value`)])
+  expect(code).toBe(2)
+  expect(stderr).toContain(`${option} needs a value`)
 })
 
 test('does not print the value of the flag that follows', async () => {

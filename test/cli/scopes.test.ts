@@ -57,7 +57,8 @@ test('resume waits for a rate limit that the previous scope has used up', async 
   await journal.close()
 
   expect(await billonce(['resume', '--journal', path])).toMatchObject({ code: 0 })
-  expect([fakeApi.ledger.requests.length, fakeApi.ledger.effects.length]).toEqual([3, 2])
+  expect(fakeApi.ledger.requests).toHaveLength(3)
+  expect(fakeApi.ledger.effects).toHaveLength(2)
 })
 
 describe('a scope or endpoint that the journal lacks', () => {
@@ -76,7 +77,8 @@ describe('a scope or endpoint that the journal lacks', () => {
 
   test.each([...withDefaults, ...others])('%s warns once, and names the scopes that exist', async (command) => {
     const { code, stderr } = await run(`${command} --json --scope org_24/live`, '--config', config)
-    expect([code, jsonLines(stderr)]).toEqual([0, [warning]])
+    expect(code).toBe(0)
+    expect(jsonLines(stderr)).toEqual([warning])
     expect(await run(`${command} --json --scope org_7/live`, '--config', config)).toMatchObject({ stderr: '' })
   })
 
@@ -91,6 +93,7 @@ describe('a scope or endpoint that the journal lacks', () => {
 
   test('a command for one entry points to the scope in its error', async () => {
     const { code, stderr } = await run('show order-991 --json --scope org_24/live')
-    expect([code, JSON.parse(stderr).error.message]).toEqual([4, expect.stringContaining('check the scope')])
+    expect(code).toBe(4)
+    expect(JSON.parse(stderr).error.message).toEqual(expect.stringContaining('check the scope'))
   })
 })

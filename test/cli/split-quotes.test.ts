@@ -24,7 +24,8 @@ test.each([
   const before = await run('show order-declined --json')
   const { code, stderr } = await run(`evidence --not-applied ${flags}`)
 
-  expect([code, stderr]).toEqual([2, expect.stringContaining(`The value of ${flag} was split`)])
+  expect(code).toBe(2)
+  expect(stderr).toContain(`The value of ${flag} was split`)
   expect(await run('show order-declined --json')).toEqual(before)
 })
 

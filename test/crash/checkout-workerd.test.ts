@@ -38,5 +38,6 @@ test('charges and ships once through a decline, a kill, concurrent polls and a w
   expect(await Promise.all([refresh(), refresh()])).toMatchObject([{ status: 'succeeded' }, { status: 'succeeded' }])
   await expect.poll(() => provider.parcels, SOON).toEqual([ORDER])
   expect(await pay(ORDER, 'tok_ok')).toBe('200 succeeded')
-  expect([provider.payments.map(({ status }) => status), provider.parcels]).toEqual([['failed', 'paid'], [ORDER]])
+  expect(provider.payments.map(({ status }) => status)).toEqual(['failed', 'paid'])
+  expect(provider.parcels).toEqual([ORDER])
 })

@@ -51,10 +51,8 @@ describe.each(MOMENTS)('killed %s', (moment) => {
       const doomed = await startDoomed(moment, { callsStart })
       await expect(doomed.pay(ORDER, token)).rejects.toThrow('fetch failed')
       expect(await doomed.exited).toEqual([null, 'SIGKILL'])
-      expect([provider.payments.length, provider.parcels]).toEqual([
-        moment === 'before the request arrives' ? 0 : 1,
-        [],
-      ])
+      expect(provider.payments).toHaveLength(moment === 'before the request arrives' ? 0 : 1)
+      expect(provider.parcels).toEqual([])
       // With the other cards, the next click races `start()`, so their timing stays random.
       const server = await start({ callsStart, hasShortJitter: callsStart && token === 'tok_ok' })
 

@@ -130,7 +130,8 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
 
     provider.pay()
     expect(await second.sendWebhook(ORDER)).toBe('succeeded')
-    expect([parcels, [...handedOut]]).toEqual([[id], [id]])
+    expect(parcels).toEqual([id])
+    expect([...handedOut]).toEqual([id])
   })
 })
 

@@ -133,7 +133,8 @@ export function testPrunedSessions(open: () => ReturnType<typeof openShop>): voi
       const { provider, parcels, server, listAlerts } = await abandonSession()
       provider.pay()
       expect(await server[ask]()).toMatch(/succeeded$/)
-      expect([await server.sendWebhook(), await server.click('click-2')]).toEqual(['succeeded', '200 succeeded'])
+      expect(await server.sendWebhook()).toBe('succeeded')
+      expect(await server.click('click-2')).toBe('200 succeeded')
       expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[provider.latest.id], 1, []])
     },
   )
@@ -142,7 +143,8 @@ export function testPrunedSessions(open: () => ReturnType<typeof openShop>): voi
     const { provider, parcels, server, listAlerts, listStored } = await abandonSession()
     provider.capture(provider.latest, AMOUNT - 100)
 
-    expect([await server.sendWebhook(), await server.sendWebhook()]).toEqual(['unknown', 'unknown'])
+    expect(await server.sendWebhook()).toBe('unknown')
+    expect(await server.sendWebhook()).toBe('unknown')
     expect(await server.find()).toMatch(/checking$/)
     expect([parcels, await listStored(), await listAlerts()]).toEqual([
       [],

@@ -32,11 +32,13 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
         const response = await server.click('click-2')
         const { id } = provider.latest
         const lost = isLost ? ['rejected'] : []
-        expect([response, await listStored()]).toEqual([`session ${id}`, [...lost, `accepted ${id}`]])
+        expect(response).toBe(`session ${id}`)
+        expect(await listStored()).toEqual([...lost, `accepted ${id}`])
         expect(provider.payments).toHaveLength(isLost && moment === 'before the response' ? 2 : 1)
 
         provider.pay()
-        expect([await server.sendWebhook(), await server.click('click-1')]).toEqual(['succeeded', '200 succeeded'])
+        expect(await server.sendWebhook()).toBe('succeeded')
+        expect(await server.click('click-1')).toBe('200 succeeded')
         expect([parcels, [...handedOut], await listStored()]).toEqual([[id], [id], [...lost, `succeeded ${id}`]])
       }
       return { server, listStored, finish }
@@ -81,7 +83,8 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
         if (finder === 'the return page') expect(await server.find()).toBe('200 succeeded')
         if (finder === 'the webhook') expect(await server.sendWebhook()).toBe('succeeded')
         await expect.poll(() => parcels, SOON).toEqual([id])
-        expect([await server.click('click-2'), await server.sendWebhook()]).toEqual(['200 succeeded', 'succeeded'])
+        expect(await server.click('click-2')).toBe('200 succeeded')
+        expect(await server.sendWebhook()).toBe('succeeded')
         expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[id], 1, []])
       })
     },

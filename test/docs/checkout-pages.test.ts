@@ -149,7 +149,8 @@ test('the page without a framework charges once', async () => {
 
   await load('docs/browser-checkout.md', 'ts', 'createPaymentStore', 'createToken')
   await runCheckout()
-  expect([find('button').disabled, find('a').hidden]).toEqual([true, true])
+  expect(find('button').disabled).toBe(true)
+  expect(find('a').hidden).toBe(true)
 })
 
 test('the Vue composable pays, and follows a change of the order', async () => {

@@ -110,7 +110,8 @@ describe('Fastify', { tags: 'long', timeout: 180_000 }, () => {
       const json = { method: 'POST', headers: { 'content-type': 'application/json' } }
       expect(await (await fetch(`${url}/echo`, { ...json, body: '{}' })).text()).toBe('object')
       const empty = await fetch(`${url}/billing/webhook`, { method: 'POST' })
-      expect([empty.status, empty.headers.get('x-hook')]).toEqual([400, 'ran'])
+      expect(empty.status).toBe(400)
+      expect(empty.headers.get('x-hook')).toBe('ran')
       expect((await fetch(`${url}/billing/`, { method: 'HEAD' })).status).toBe(404)
     })
   })

@@ -37,7 +37,8 @@ test('the SQLite example applies a request once', async () => {
   expect(() => once('ada', 'a', '{}', fail)).toThrow('no')
 
   const answer = { status: 200, answer: '{"id":"a","balance":99}' }
-  expect([once('ada', 'a', '{}', work), once('ada', 'a', '{}', work)]).toEqual([answer, answer])
+  expect(once('ada', 'a', '{}', work)).toEqual(answer)
+  expect(once('ada', 'a', '{}', work)).toEqual(answer)
   expect(once('ada', 'a', '{"b":1}', work)).toMatchObject({ status: 422 })
   expect(effects).toBe(1)
 })

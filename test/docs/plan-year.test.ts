@@ -162,7 +162,8 @@ test('a trial gives the plan, and credits only once it is paid', async () => {
   await update(annas, { trial_end: 'now' })
   fake.cancelSubscription(bens)
   await saas.deliverWebhooks()
-  expect([await getState('anna'), await getState('ben')]).toEqual([['price_pro', PRO], [0]])
+  expect(await getState('anna')).toEqual(['price_pro', PRO])
+  expect(await getState('ben')).toEqual([0])
 })
 
 test("a renewal's credits last the month after five changes of seats", async () => {
@@ -246,7 +247,8 @@ test('after a restore, a subscriber whose customer ID the backup lacks gets her 
     await saas.query(`DELETE FROM ${name}; INSERT INTO ${name} OVERRIDING SYSTEM VALUE TABLE ${name}_backup`)
   expect(await saas.query('SELECT user_id FROM customers')).toEqual([{ user_id: 'ben' }])
   await saas.run(saas.exports.payments.restore({ since }))
-  expect([await getState('anna'), await getState('ben')]).toEqual([['price_pro', PRO + PACK / 2], [PRO]])
+  expect(await getState('anna')).toEqual(['price_pro', PRO + PACK / 2])
+  expect(await getState('ben')).toEqual([PRO])
   expect(await click('anna')).toMatch(/already/)
   expect(saas.errors).toEqual([])
 })

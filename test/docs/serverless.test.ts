@@ -84,12 +84,15 @@ test(
     await expect.poll(() => fakeApi.ledger.requests, { timeout: 20_000 }).toHaveLength(2)
     await (await worker.fetch('/billing/charges/order-1')).text()
     await worker.restart()
-    expect([fakeApi.ledger.effects.length, paid]).toEqual([1, []])
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(paid).toEqual([])
 
     isShopDown = false
     await worker.runCron()
     await worker.runCron()
-    expect([fakeApi.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([2, 1, ['/order-1']])
+    expect(fakeApi.ledger.effects).toHaveLength(2)
+    expect(stripe.ledger.charges).toHaveLength(1)
+    expect(paid).toEqual(['/order-1'])
   },
 )
 
@@ -147,9 +150,11 @@ test('Vercel: the cron route needs its secret, runs the inbox, and reports a rej
   await receive(new Request('https://shop.test/', { method: 'POST', body: '{}' }), { account: 'shop' })
 
   const runCron = (authorization: string) => GET(new Request('https://shop.test/', { headers: { authorization } }))
-  expect([(await runCron('Bearer wrong')).status, handled]).toEqual([401, []])
+  expect((await runCron('Bearer wrong')).status).toBe(401)
+  expect(handled).toEqual([])
   expect(await (await runCron('Bearer secret')).json()).toMatchObject({ total: 0 })
-  expect([handled, told]).toEqual([['bounce'], ['1 billing alerts']])
+  expect(handled).toEqual(['bounce'])
+  expect(told).toEqual(['1 billing alerts'])
 }, 60_000)
 
 // File permissions do not bind root, so the folder is mounted read-only in a private mount namespace.
@@ -207,6 +212,7 @@ test.runIf(canMount).each(['cjs', 'esm'] as const)(
     expect(await invoke(event)).toBe('deferred')
     expect(await invoke({ cron: true })).toMatchObject({ succeeded: 1 })
     expect(await invoke(event)).toBe('succeeded')
-    expect([fakeApi.ledger.effects.length, readdirSync(folder)]).toEqual([1, [file]])
+    expect(fakeApi.ledger.effects).toHaveLength(1)
+    expect(readdirSync(folder)).toEqual([file])
   },
 )

@@ -40,7 +40,8 @@ test('a user has one subscription at a time, has the plan that she pays for, and
   // A double click, and then an old tab with another plan.
   const post = (): Promise<string> => saas.visit('anna', 'POST', '/subscribe/pro')
   const [pro, again] = await saas.run(Promise.all([post(), post()]))
-  expect([pro, again]).toEqual([expect.stringMatching(SESSION_URL), pro])
+  expect(pro).toEqual(expect.stringMatching(SESSION_URL))
+  expect(again).toEqual(pro)
   fake.paySession(pro)
   await saas.deliverWebhooks()
   expect(await getPrices('anna')).toEqual(['price_pro'])
@@ -110,7 +111,8 @@ test("the cancellation of an erased user's plan creates no row", async () => {
   await saas.query('TRUNCATE customers, subscriptions')
   await saas.deliverWebhooks()
   const rows = await saas.query('SELECT customer FROM customers UNION SELECT customer FROM subscriptions')
-  expect([rows, saas.errors]).toEqual([[], []])
+  expect(rows).toEqual([])
+  expect(saas.errors).toEqual([])
 })
 
 const OTHER_BEHAVIORS: StripeOptions[] = [

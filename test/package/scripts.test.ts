@@ -112,7 +112,8 @@ describe('without PostgreSQL, browsers and git', () => {
   test('the run fails if the history is required', () => {
     const listNodeTests = ['list', '--filesOnly', '--project', 'node']
     const { status, stderr } = runVitest(listNodeTests, { BILLONCE_TEST_REQUIRE_HISTORY: '1' })
-    expect([status, stderr]).toEqual([1, expect.stringContaining('git fetch --unshallow')])
+    expect(status).toBe(1)
+    expect(stderr).toContain('git fetch --unshallow')
   })
 
   // On macOS, browsers are found in /Applications whatever PATH says.

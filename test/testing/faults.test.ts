@@ -139,7 +139,8 @@ describe('replaced responses', () => {
     const to = (code: number) => redirect('/moved/v1/charges', { code, attempt: 1 })
     const manual = setUp([to(307)])
     const answer = await post(manual.fakeApi.fetch, { redirect: 'manual' })
-    expect([answer.status, answer.headers.get('location')]).toEqual([307, '/moved/v1/charges'])
+    expect(answer.status).toBe(307)
+    expect(answer.headers.get('location')).toBe('/moved/v1/charges')
     await expect(post(setUp([to(307)]).fakeApi.fetch, { redirect: 'error' })).rejects.toThrow(TypeError)
 
     const followed = setUp([to(308)])
@@ -168,7 +169,8 @@ describe('server faults', () => {
 
     for (let at = 0; at < 3; at++) {
       const answer = await post(fakeApi.fetch)
-      expect([answer.status, answer.headers.get('retry-after')]).toEqual([409, '7'])
+      expect(answer.status).toBe(409)
+      expect(answer.headers.get('retry-after')).toBe('7')
       expect(ledger.effects).toHaveLength(1)
     }
     expect(await ask()).toEqual({ status: 200, id: 'ch_000001', replayed: true })

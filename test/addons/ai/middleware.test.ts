@@ -74,7 +74,8 @@ describe('a finished call', () => {
     await expectHeld(await credits.hold(account, 0, { operationId: 'job' })).settle(5)
     const model = generating(finish(130, 7))
     await generateText({ model: bill(model), prompt })
-    expect([await getSpent(), model.doGenerateCalls[0]?.maxOutputTokens]).toEqual([5, undefined])
+    expect(await getSpent()).toBe(5)
+    expect(model.doGenerateCalls[0]?.maxOutputTokens).toBeUndefined()
   })
 
   test.each([undefined, 'Answer'])("is described as %s, or by the model's ID", async (description) => {
@@ -94,7 +95,8 @@ describe('a finished call', () => {
   test('survives a waitUntil that throws', async () => {
     const { bill, getSpent, errors } = await setUp(undefined, { waitUntil: fail })
     expect(await streamText({ model: bill(streaming([...text, finish(130, 7)])), prompt }).text).toBe(ANSWER)
-    expect([await getSpent(), errors]).toEqual([158, [new Error('broken')]])
+    expect(await getSpent()).toBe(158)
+    expect(errors).toEqual([new Error('broken')])
   })
 })
 
@@ -128,7 +130,8 @@ describe('the hold', () => {
     const model = generating(finish(1, 1))
     const error = { code: 'ERR_INSUFFICIENT_CREDITS', balance: required - 1, required }
     await expect(generateText({ model: bill(model), prompt, maxOutputTokens })).rejects.toMatchObject(error)
-    expect([await getSpent(), model.doGenerateCalls]).toEqual([0, []])
+    expect(await getSpent()).toBe(0)
+    expect(model.doGenerateCalls).toEqual([])
   })
 
   test('leaves room for the answer to a prompt that costs half of the balance', async () => {
@@ -273,7 +276,8 @@ describe('a call that does not finish', () => {
     const { bill, getSpent } = await setUp()
     const model = streaming([...text, hang])
     for await (const part of (await bill(model).doStream(params)).stream) if (part.type === 'text-delta') break
-    expect([await getSpent(), model.cancels]).toEqual([140, 1])
+    expect(await getSpent()).toBe(140)
+    expect(model.cancels).toBe(1)
   })
 
   test('fails its stream if it is stopped as the response arrives', async () => {
@@ -294,7 +298,8 @@ describe('a call that does not finish', () => {
     const { bill, getSpent } = await setUp()
     const model = streaming(text)
     await expect(bill(model).doStream({ ...params, abortSignal: AbortSignal.abort('stop') })).rejects.toBe('stop')
-    expect([await getSpent(), model.doStreamCalls]).toEqual([0, []])
+    expect(await getSpent()).toBe(0)
+    expect(model.doStreamCalls).toEqual([])
   })
 
   test('costs its estimate after its process is killed', { tags: 'full' }, async () => {
@@ -322,7 +327,8 @@ describe('an agent', () => {
     const model = streaming(toolStep, toolStep, toolStep, [...text, () => stop.abort(), hang])
     const agent = new ToolLoopAgent({ model: bill(model), tools: createTools() })
     await (await agent.stream({ prompt, abortSignal: stop.signal })).consumeStream()
-    expect([await getSpent(), model.cancels]).toEqual([3 * 1200 + 40, 1])
+    expect(await getSpent()).toEqual(3 * 1200 + 40)
+    expect(model.cancels).toBe(1)
   })
 
   test.each([

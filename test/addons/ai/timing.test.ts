@@ -47,7 +47,8 @@ test('silent calls keep their holds, and leave no timer behind', { tags: 'full' 
 
   await advance(30_000)
   expect(vi.getTimerCount()).toBe(0)
-  expect([await Promise.all(answers), await getSpent()]).toEqual([[ANSWER, ANSWER], 316])
+  expect(await Promise.all(answers)).toEqual([ANSWER, ANSWER])
+  expect(await getSpent()).toBe(316)
 })
 
 test(
@@ -137,11 +138,9 @@ test('ends a stream two seconds into an outage, and settles afterwards', async (
   await advance(1000)
   await reading
   await advance(25_000)
-  expect([parts.at(-1)?.type, await getSpent(), errors[0]]).toEqual([
-    'finish',
-    900,
-    expect.any(JournalUnavailableError),
-  ])
+  expect(parts.at(-1)?.type).toBe('finish')
+  expect(await getSpent()).toBe(900)
+  expect(errors[0]).toEqual(expect.any(JournalUnavailableError))
 })
 
 test('a refusal during a short outage is free', async () => {
@@ -154,7 +153,8 @@ test('a refusal during a short outage is free', async () => {
   const failure = generateText({ model: bill(model), prompt }).catch(String)
 
   await advance(15_000)
-  expect([await failure, await getSpent()]).toEqual(['Error: refused', 0])
+  expect(await failure).toBe('Error: refused')
+  expect(await getSpent()).toBe(0)
 })
 
 test('a long outage does not fail the answer, whose hold times out at the stored estimate', async () => {

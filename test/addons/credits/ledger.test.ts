@@ -359,7 +359,8 @@ describe('errors', () => {
     expect(errors).toMatchObject(cases.map(([field]) => ({ name: 'InvalidInputError', field, message: NOTHING })))
     expect(errors.join()).not.toContain('minor')
     await expect(credits.settle('ada:a:0', 1)).rejects.toMatchObject({ name: 'NotFoundError', message: NOTHING })
-    expect([await readHistory(credits, 'ada'), await readHistory(credits, 'bob')]).toMatchObject([[{}], []])
+    expect(await readHistory(credits, 'ada')).toMatchObject([{}])
+    expect(await readHistory(credits, 'bob')).toEqual([])
   })
 
   test('consumeCredits asks for credits, not minor units', async () => {
@@ -415,7 +416,8 @@ describe('errors', () => {
     await credits.grant('ada', 10, id('pack'))
     await pool.query(`UPDATE ${schema}.billonce_credit_accounts SET state = '{"format":2}'`)
     const [ada, bob] = await Promise.allSettled(['ada', 'bob'].map((account) => credits.grant(account, 1, id('a'))))
-    expect([ada, bob]).toMatchObject([{ reason: { fault: 'newer-format' } }, { value: { balance: 1 } }])
+    expect(ada).toMatchObject({ reason: { fault: 'newer-format' } })
+    expect(bob).toMatchObject({ value: { balance: 1 } })
   })
 })
 

@@ -86,7 +86,8 @@ test("the SQL fixes the search_path of 0.6.0's procedures, which both versions c
     for (const create of [old.createCredits, createCredits]) {
       vi.clearAllMocks()
       await create({ pool, schema }).grant('ada', 5, { operationId: crypto.randomUUID() })
-      expect([hasSent(WRITE), hasSent('INSERT')]).toEqual([true, false])
+      expect(hasSent(WRITE)).toBe(true)
+      expect(hasSent('INSERT')).toBe(false)
     }
   }
   const { rows } = await pool.query('SELECT proconfig FROM pg_proc WHERE pronamespace = $1::regnamespace', [schema])

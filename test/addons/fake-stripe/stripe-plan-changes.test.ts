@@ -58,7 +58,8 @@ describe('an upgrade', () => {
   ] as const)('waits for the renewal with %s', async (proration_behavior, expected) => {
     const { fake, id, change, describeLines } = await setUp()
     await change({ price: 'pro' }, { proration_behavior })
-    expect([fake.ledger.invoices.length, fake.events.at(-1)?.type]).toEqual([1, 'customer.subscription.updated'])
+    expect(fake.ledger.invoices).toHaveLength(1)
+    expect(fake.events.at(-1)?.type).toBe('customer.subscription.updated')
     fake.renew(id)
     expect(await describeLines()).toEqual([...expected, '6200 for 1 pro, days 31-59'])
     expect(fake.renew(id).total).toBe(6200)
@@ -83,7 +84,8 @@ test("a downgrade's credit pays a part of the next invoice", async () => {
   const { fake, id, change, getInvoice } = await setUp({}, { line_items: [{ price: 'pro', quantity: 1 }] })
   await change({ price: 'basic' }, AT_ONCE)
   expect(await getInvoice()).toMatchObject({ status: 'paid', total: -2100, amount_paid: 0 })
-  expect([fake.renew(id), fake.renew(id)]).toMatchObject([{ total: 3100, amount_paid: 1000 }, { amount_paid: 3100 }])
+  expect(fake.renew(id)).toMatchObject({ total: 3100, amount_paid: 1000 })
+  expect(fake.renew(id)).toMatchObject({ amount_paid: 3100 })
 })
 
 describe('unused time', () => {

@@ -30,7 +30,8 @@ test.each([
   ]
 
   const price = await stripe.prices.create({ ...MONTHLY, billing_scheme: 'tiered', tiers_mode, tiers })
-  expect([price.unit_amount, price.tiers]).toEqual([null, undefined])
+  expect(price.unit_amount).toBeNull()
+  expect(price.tiers).toBeUndefined()
   expect((await stripe.prices.retrieve(price.id, { expand: ['tiers'] })).tiers).toMatchObject([
     tiers[0],
     { up_to: null },
@@ -38,7 +39,8 @@ test.each([
 
   const { invoice, amount_total } = await subscribe({ price: price.id, quantity })
   const billed = fake.invoice(invoice ?? '').lines.data.map((line) => `${line.amount} for ${line.quantity}`)
-  expect([billed, amount_total]).toEqual([lines, total])
+  expect(billed).toEqual(lines)
+  expect(amount_total).toEqual(total)
 })
 
 test('a metered plan has no quantity, and no invoice until it renews', async () => {
@@ -47,7 +49,9 @@ test('a metered plan has no quantity, and no invoice until it renews', async () 
   const { id: price } = await stripe.prices.create({ ...MONTHLY, unit_amount: 2, recurring })
   await expect(subscribe({ price, quantity: 1 })).rejects.toMatchObject({ param: 'line_items[0][quantity]' })
   const plan = await stripe.subscriptions.retrieve((await subscribe({ price })).subscription ?? '')
-  expect([plan.status, plan.items.data[0]?.quantity, fake.ledger.invoices]).toEqual(['active', undefined, []])
+  expect(plan.status).toBe('active')
+  expect(plan.items.data[0]?.quantity).toBeUndefined()
+  expect(fake.ledger.invoices).toEqual([])
   expect(fake.renew(plan.id)).toMatchObject({ billing_reason: 'subscription_cycle', total: 0 })
 })
 

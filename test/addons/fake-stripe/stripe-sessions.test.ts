@@ -209,7 +209,8 @@ test.each([
 
     if (isSlow) fake.settle(intent)
     else fake.answerCheck(intent, 'yes')
-    expect([fake.session(id).status, fake.ledger.charges.length]).toEqual([status, charges])
+    expect(fake.session(id).status).toEqual(status)
+    expect(fake.ledger.charges).toHaveLength(charges)
   },
 )
 
@@ -239,7 +240,9 @@ describe.each([
       const { fake, create, listEvents } = setUp({ statusAfterAsyncFailure })
 
       const { status, session, intent } = fake.paySession((await create({ currency })).id, method)
-      expect([status, session.status, session.payment_status]).toEqual(['processing', 'complete', 'unpaid'])
+      expect(status).toBe('processing')
+      expect(session.status).toBe('complete')
+      expect(session.payment_status).toBe('unpaid')
 
       fake.clock.advance(72 * HOUR_MS)
       if (name === 'debit') fake.settle(intent?.id ?? '', result)

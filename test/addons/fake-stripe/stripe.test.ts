@@ -157,7 +157,8 @@ describe('a payment intent', () => {
   test('holds the funds until it is captured', async () => {
     const { pay, stripe, ledger } = setUp()
     const { id, status } = await pay('pm_card_visa', { capture_method: 'manual' })
-    expect([status, ledger.charges.length]).toEqual(['requires_capture', 0])
+    expect(status).toBe('requires_capture')
+    expect(ledger.charges).toHaveLength(0)
     await stripe.paymentIntents.capture(id, { amount_to_capture: 1000 })
     expect(ledger.charges).toMatchObject([{ amount: 1000 }])
   })

@@ -225,7 +225,8 @@ test.for([
 ] as const)('rejects wrong credentials or an invalid key before storing anything (%#)', async ([how, words]) => {
   const { pay, requests, events } = setUp()
   await expect(pay({}, how)).rejects.toThrow(words)
-  expect([requests, events]).toEqual([[], []])
+  expect(requests).toEqual([])
+  expect(events).toEqual([])
 })
 
 test('sends nothing if the journal fails', async () => {

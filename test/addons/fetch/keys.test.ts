@@ -64,7 +64,8 @@ describe.each([
 
   test("resends the originally stored key when a retry's key differs by an invisible character", async () => {
     const { send, effects } = setUp(api)
-    expect([await send(refund('order-991', 0)), await send(refund(pasted, 5))]).toEqual([400, 200])
+    expect(await send(refund('order-991', 0))).toBe(400)
+    expect(await send(refund(pasted, 5))).toBe(200)
     expect(effects).toEqual([{ key: api.keyHeader ? 'order-991' : null, body: refund('order-991', 5).body }])
   })
 

@@ -143,6 +143,7 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
     await sdk.fetch(new Request(`${sdk.baseUrl}/files`, { method: 'POST', headers, body }))
     expect(provider.effects).toEqual([expect.stringContaining('500'), expect.stringContaining('a receipt')])
     expect(passed.slice(-2)).toEqual(['made-up-key', 'file'])
-    expect([await sdk.billing.find({ key }), await sdk.billing.find({ key: KEY })]).toEqual([undefined, undefined])
+    expect(await sdk.billing.find({ key })).toBeUndefined()
+    expect(await sdk.billing.find({ key: KEY })).toBeUndefined()
   })
 })

@@ -141,11 +141,9 @@ test('Microsoft Graph: completes the handshake, and checks clientState', async (
 
   const answer = await read(source, '', {}, '?validationToken=Validation%3A+a%2Bb')
   if (!(answer instanceof Response)) expect.fail('There is no answer.')
-  expect([answer.status, answer.headers.get('content-type'), await answer.text()]).toEqual([
-    200,
-    'text/plain',
-    'Validation: a+b',
-  ])
+  expect(answer.status).toBe(200)
+  expect(answer.headers.get('content-type')).toBe('text/plain')
+  expect(await answer.text()).toBe('Validation: a+b')
 
   const notifications = (...states: readonly string[]): string =>
     JSON.stringify({ value: states.map((clientState, index) => ({ id: `n${index}`, clientState, resource: 'me' })) })
@@ -220,6 +218,7 @@ test.each<[string, EventSource<object>, Record<string, string>]>([
   const endpoint = createInbox({ pool: new pg.Pool(), onError: (error) => errors.push(error) }).events(source, () => {})
   const request = new Request('https://shop.example/hooks', { method: 'POST', headers, body: BODY })
   const response = await endpoint(request, { account: 'shop' })
-  expect([response.status, await response.text()]).toEqual([400, expect.stringContaining(cause)])
+  expect(response.status).toBe(400)
+  expect(await response.text()).toEqual(expect.stringContaining(cause))
   expect(String(errors)).toContain(cause)
 })

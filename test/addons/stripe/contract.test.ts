@@ -591,7 +591,9 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
 
       const { id, lines } = await change({ quantity: 8 }, AT_ONCE)
       const { data } = await stripe.invoices.listLineItems(id, { limit: 100 })
-      expect([lines.data.length, lines.has_more, data.length]).toEqual([10, true, 12])
+      expect(lines.data).toHaveLength(10)
+      expect(lines.has_more).toBe(true)
+      expect(data).toHaveLength(12)
 
       const named = data
         .filter(({ amount, quantity }) => amount < 0 && quantity !== 2)
@@ -621,7 +623,8 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       const { cancel_at, items, status } = await subscriptions.update((await setUp()).id, {
         cancel_at_period_end: true,
       })
-      expect([status, cancel_at]).toEqual(['active', items.data[0]?.current_period_end])
+      expect(status).toBe('active')
+      expect(cancel_at).toEqual(items.data[0]?.current_period_end)
     })
 
     test("has a price that can be read by ID, and in a session's line items", async () => {

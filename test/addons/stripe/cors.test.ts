@@ -45,7 +45,8 @@ test.each([[undefined], [['https://shop.example']]])(
   async (allowedOrigins) => {
     const shop = openShop({ backend: { allowedOrigins } })
     const response = await shop.ask('charges', preflight(PAGE))
-    expect([response.status, listCorsHeaders(response)]).toEqual([405, []])
+    expect(response.status).toBe(405)
+    expect(listCorsHeaders(response)).toEqual([])
     expect(String(shop.errors[0])).toContain(`If "${PAGE}" is your page, add it to allowedOrigins`)
     expect(listCorsHeaders(await shop.ask(`charges/${order.operationId}`, { headers: { origin: PAGE } }))).toEqual([])
   },

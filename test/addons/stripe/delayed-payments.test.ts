@@ -56,7 +56,8 @@ test('retries onFailed for a debit that fails days later, and leaves the order p
   expect(await press(shop, 'pm_card_visa')).toMatchObject({ status: 'succeeded' })
 
   await advanceTime(DAY_MS)
-  expect([failed.length, shop.told]).toEqual([2, ['order-991']])
+  expect(failed).toHaveLength(2)
+  expect(shop.told).toEqual(['order-991'])
   await shop.payments.close()
 })
 

@@ -154,7 +154,8 @@ describe('a saved card that Stripe rejects with 400', () => {
     await advanceTime(DAY_MS)
     refuses = false
     await advanceTime(DAY_MS)
-    expect([shop.stripe.ledger.charges.length, shop.failed.length]).toEqual([0, 0])
+    expect(shop.stripe.ledger.charges).toHaveLength(0)
+    expect(shop.failed).toHaveLength(0)
     expect(await settled(payments.charge('rent-7', rent))).toMatchObject({ status: 'paid' })
     expect(shop.stripe.ledger.charges).toHaveLength(1)
     await payments.close()

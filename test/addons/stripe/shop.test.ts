@@ -32,7 +32,8 @@ describe('nextOrderId', () => {
     expect(stripe.ledger.requests).toEqual([])
     await buy('pack:ada:1')
     expect(await settled(shop.payments.find('pack:ada:1'))).toMatchObject({ status: 'paid' })
-    expect([await next([]), await next(shop.told)]).toEqual(['pack:ada:1', 'pack:ada:2'])
+    expect(await next([])).toBe('pack:ada:1')
+    expect(await next(shop.told)).toBe('pack:ada:2')
   })
 
   test('gets past a canceled order, also after the next one is paid', async () => {
@@ -67,7 +68,8 @@ describe('nextOrderId', () => {
     await advanceTime(72 * HOUR_MS)
     const restored = shop.newBackend({ journal: memoryJournal() })
     await buy(await settled(restored.nextOrderId('pack:ada', { used: ['pack:ada:2'] })), undefined, restored)
-    expect([shop.told, stripe.ledger.charges.length]).toEqual([['pack:ada:1'], 1])
+    expect(shop.told).toEqual(['pack:ada:1'])
+    expect(stripe.ledger.charges).toHaveLength(1)
   })
 
   test.each([

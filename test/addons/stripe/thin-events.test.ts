@@ -31,7 +31,8 @@ function setUp({ account, secretKey = 'sk_test_1' }: { account?: string | undefi
 test.each([undefined, 'acct_seller'])('reports the dispute of a thin event once (account %s)', async (account) => {
   const { reversals, deliver, payAndDispute } = setUp({ account })
   const id = await payAndDispute()
-  expect([await deliver(), await deliver()]).toEqual([200, 200])
+  expect(await deliver()).toBe(200)
+  expect(await deliver()).toBe(200)
   expect(reversals).toMatchObject([{ kind: 'dispute', id }])
 })
 

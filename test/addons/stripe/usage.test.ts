@@ -66,7 +66,8 @@ test('uses customerField and valueField as payload keys', async () => {
   const { stripe, billing } = setUp([], { dialect: stripeUsage({ customerField: 'who', valueField: 'pages' }) })
   expect(await settled(billing.recordUsage(used, job))).toMatchObject({ status: 'succeeded' })
   const body = new URLSearchParams(stripe.ledger.requests[0]?.body)
-  expect([body.get('payload[who]'), body.get('payload[pages]')]).toEqual(['cus_1', '1'])
+  expect(body.get('payload[who]')).toBe('cus_1')
+  expect(body.get('payload[pages]')).toBe('1')
 })
 
 describe('retries of a meter event', () => {

@@ -33,7 +33,8 @@ describe.each(HOSTS)('%s', (host) => {
 
   test(`ships a ten-day-old session within ${MAX_HOURS_TO_SHIP[host]} hours of its payment`, { tags }, async () => {
     const { alerts, shippedAfterMs } = await simulateShop({ host, days: 12, sessionsADay: 1, paidAtAges: [10, 10, 10] })
-    expect([shippedAfterMs.length, alerts]).toEqual([3, []])
+    expect(shippedAfterMs).toHaveLength(3)
+    expect(alerts).toEqual([])
     expect(Math.max(...shippedAfterMs) / HOUR_MS).toBeLessThan(MAX_HOURS_TO_SHIP[host])
   })
 

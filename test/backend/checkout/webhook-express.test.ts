@@ -53,8 +53,12 @@ describe.each([
   )('%s', (_place, parsers) => {
     test.each(NAMES)('ships once at %s', async (name) => {
       const { post, receipts, reports } = await serve(name, parsers)
-      expect([await post(postJson(WEBHOOK_URL, '{}')), receipts]).toEqual([200, []])
-      expect([await post(), await post(), receipts.length, reports]).toEqual([200, 200, 1, []])
+      expect(await post(postJson(WEBHOOK_URL, '{}'))).toBe(200)
+      expect(receipts).toEqual([])
+      expect(await post()).toBe(200)
+      expect(await post()).toBe(200)
+      expect(receipts).toHaveLength(1)
+      expect(reports).toEqual([])
     })
   })
 

@@ -47,9 +47,11 @@ test.for(PROVIDERS)('ships once for concurrent events of %s, and reports another
   provider.pay()
   expect((await Promise.all([post(), post(), post()])).toSorted((a, b) => a - b).join()).toMatch(/^200(,200|,503){2}$/)
   expect(await listEffects()).toEqual(['succeeded'])
-  expect([await post(), await post(makeUpEvent(name, 'missing'))]).toEqual([200, 200])
+  expect(await post()).toBe(200)
+  expect(await post(makeUpEvent(name, 'missing'))).toBe(200)
 
   provider.payments.push({ ...provider.latest, id: 'other' })
-  expect([await post(), await post()]).toEqual([200, 503])
+  expect(await post()).toBe(200)
+  expect(await post()).toBe(503)
   expect(await listEffects()).toEqual(['succeeded', 'reported other'])
 })

@@ -43,7 +43,9 @@ describe.each(NAMES)('%s', (name) => {
 
       await advanceTime(MINUTE_MS)
       expect(await deliver()).toBe(200)
-      expect([receipts.length, provider.requests.length, reports]).toEqual([1, 1, []])
+      expect(receipts).toHaveLength(1)
+      expect(provider.requests).toHaveLength(1)
+      expect(reports).toEqual([])
     })
 
     test("is looked up right after a page's poll", async () => {
@@ -51,7 +53,8 @@ describe.each(NAMES)('%s', (name) => {
       await begin()
       await ask()
       provider.pay()
-      expect([await deliver(), receipts.length]).toEqual([200, 1])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
     })
 
     test('gets 503 and ships nothing while it looks open, with one look-up in 3 s', async () => {
@@ -63,10 +66,14 @@ describe.each(NAMES)('%s', (name) => {
 
       provider.pay()
       await advanceTime(2999)
-      expect([await deliver(), provider.gets.length, receipts, reports]).toEqual([503, 1, [], []])
+      expect(await deliver()).toBe(503)
+      expect(provider.gets).toHaveLength(1)
+      expect(receipts).toEqual([])
+      expect(reports).toEqual([])
 
       await advanceTime(1)
-      expect([await deliver(), receipts.length]).toEqual([200, 1])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
     })
 
     test('does not lose a capture that follows its authorization at once', async () => {
@@ -77,17 +84,20 @@ describe.each(NAMES)('%s', (name) => {
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(isMollie ? 200 : 503)
 
       provider.capture()
-      expect([await deliver(), receipts]).toEqual([503, []])
+      expect(await deliver()).toBe(503)
+      expect(receipts).toEqual([])
 
       await advanceTime(3000)
-      expect([await deliver(), receipts.length]).toEqual([200, 1])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
     })
 
     test('is found under the fetched order if the event names another', async () => {
       const { deliver, payUnseen, provider, receipts, reports } = openWebhookShop(name)
       await payUnseen()
       expect(await deliver(makeUpEvent(name, provider.latest.id, 'undefined'))).toBe(200)
-      expect([receipts.length, reports]).toEqual([1, []])
+      expect(receipts).toHaveLength(1)
+      expect(reports).toEqual([])
     })
 
     test('gets 503 within 8 s without a usable look-up, and ships at the repeat', async () => {
@@ -102,7 +112,8 @@ describe.each(NAMES)('%s', (name) => {
         await advanceTime(5 * MINUTE_MS)
       }
       provider.onGet = undefined
-      expect([await deliver(), receipts.length]).toEqual([200, 1])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
     })
 
     test('awaits a handler that takes 10 s, also in the repeat after a timeout', async () => {
@@ -122,8 +133,10 @@ describe.each(NAMES)('%s', (name) => {
       const charge = vi.fn<() => Promise<void>>().mockRejectedValueOnce(new Error('down'))
       const { deliver, payUnseen } = openWebhookShop(name, { client: { onSettled: { charge } } })
       await payUnseen()
-      expect([await deliver(), charge.mock.calls.length]).toEqual([200, 1])
-      expect([await deliver(), charge.mock.calls.length]).toEqual([200, 2])
+      expect(await deliver()).toBe(200)
+      expect(charge.mock.calls).toHaveLength(1)
+      expect(await deliver()).toBe(200)
+      expect(charge.mock.calls).toHaveLength(2)
     })
 
     test('gets 200 and an alert if the receipt differs', async () => {
@@ -135,7 +148,9 @@ describe.each(NAMES)('%s', (name) => {
       expect(await deliver()).toBe(200)
 
       await advanceTime(MINUTE_MS)
-      expect([await deliver(), receipts, reports]).toEqual([200, [], []])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toEqual([])
+      expect(reports).toEqual([])
       expect(await listAlerts()).toHaveLength(1)
     })
 
@@ -145,7 +160,9 @@ describe.each(NAMES)('%s', (name) => {
       await advanceTime(60 * DAY_MS)
       expect(await settled(prune(billing, { bodiesAfterMs: 0 }))).toMatchObject({ bodies: 1 })
       provider.refund(provider.latest, 1000)
-      expect([await deliver(), receipts.length, reports]).toEqual([200, 1, []])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
+      expect(reports).toEqual([])
     })
 
     test('gets 503 and a log while the journal fails', async () => {
@@ -163,13 +180,16 @@ describe.each(NAMES)('%s', (name) => {
 
       await payUnseen()
       provider.onGet = (forward) => ((isDown = true), forward())
-      expect([await deliver(), await deliver()]).toEqual([503, 503])
+      expect(await deliver()).toBe(503)
+      expect(await deliver()).toBe(503)
       expect(readLog()).toContain('webhook failed')
 
       provider.onGet = undefined
       isDown = false
       await advanceTime(MINUTE_MS)
-      expect([await deliver(), receipts.length, reports]).toEqual([200, 1, []])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
+      expect(reports).toEqual([])
     })
   })
 
@@ -186,7 +206,8 @@ describe.each(NAMES)('%s', (name) => {
       const { begin, deliver, order, provider, receipts, reports } = await openWithUnknownPayment()
       const { id } = provider.latest
       await begin()
-      expect([await deliver(makeUpEvent(name, id, 'order-2')), receipts]).toEqual([200, []])
+      expect(await deliver(makeUpEvent(name, id, 'order-2'))).toBe(200)
+      expect(receipts).toEqual([])
       expect(reports).toEqual([{ id, orderId: ORDER, amount: 5000, currency: order.currency }])
     })
 
@@ -207,26 +228,31 @@ describe.each(NAMES)('%s', (name) => {
       expect(await deliver(makeUpEvent(name, provider.latest.id))).toBe(503)
       provider.authorize()
       await advanceTime(10_000)
-      expect([await deliver(makeUpEvent(name, provider.latest.id)), reports]).toEqual([isMollie ? 200 : 503, []])
+      expect(await deliver(makeUpEvent(name, provider.latest.id))).toEqual(isMollie ? 200 : 503)
+      expect(reports).toEqual([])
     })
 
     test('is reported until the provider shows a full refund', async () => {
       const { createEvent, deliver, provider, reports } = await openWithUnknownPayment()
       const event = createEvent()
       provider.refund(provider.latest, 1000)
-      expect([await deliver(event.clone()), reports.length]).toEqual([200, 1])
+      expect(await deliver(event.clone())).toBe(200)
+      expect(reports).toHaveLength(1)
       provider.refund(provider.latest, 4000)
       await advanceTime(10_000)
-      expect([await deliver(event), reports.length]).toEqual([200, name === 'razorpay' ? 2 : 1])
+      expect(await deliver(event)).toBe(200)
+      expect(reports).toHaveLength(name === 'razorpay' ? 2 : 1)
     })
 
     test('is fetched once in 10 s', async () => {
       const { deliver, provider } = await openWithUnknownPayment()
       await deliver()
       await advanceTime(9999)
-      expect([await deliver(), provider.gets.length]).toEqual([503, 1])
+      expect(await deliver()).toBe(503)
+      expect(provider.gets).toHaveLength(1)
       await advanceTime(1)
-      expect([await deliver(), provider.gets.length]).toEqual([200, 2])
+      expect(await deliver()).toBe(200)
+      expect(provider.gets).toHaveLength(2)
     })
 
     test('does not count toward the limit of 20 fetches', async () => {
@@ -249,7 +275,8 @@ describe.each(NAMES)('%s', (name) => {
         await advanceTime(5 * MINUTE_MS)
       }
       provider.onGet = undefined
-      expect([await deliver(), reports.length]).toEqual([200, 1])
+      expect(await deliver()).toBe(200)
+      expect(reports).toHaveLength(1)
     })
 
     test('gets 503 and a log if onUnknownPayment rejects after 10 s', async () => {
@@ -265,7 +292,9 @@ describe.each(NAMES)('%s', (name) => {
       const { begin, deliver, provider, receipts, reports } = openWebhookShop(name)
       await begin()
       const id = 'a.b=c-d_'.padEnd(200, 'e')
-      expect([await deliver(makeUpEvent(name, id)), receipts, reports]).toEqual([200, [], []])
+      expect(await deliver(makeUpEvent(name, id))).toBe(200)
+      expect(receipts).toEqual([])
+      expect(reports).toEqual([])
       expect(console.warn).toHaveBeenCalledWith(expect.stringContaining(id))
       provider.onGet = respondWith(400)
       expect(await deliver(makeUpEvent(name, 'other'))).toBe(['paystack', 'razorpay'].includes(name) ? 200 : 503)
@@ -292,9 +321,11 @@ describe.each(NAMES)('%s', (name) => {
         provider.requests.length = 0
         const flood = Array.from({ length: 50 }, (_, index) => webhook.handle(makeUpEvent(name, round + index)))
         expect((await settled(Promise.all(flood))).filter(({ status }) => status === 503)).toHaveLength(30)
-        expect([await deliver(makeUpEvent(name, 'late')), provider.requests.length]).toEqual([503, 20])
+        expect(await deliver(makeUpEvent(name, 'late'))).toBe(503)
+        expect(provider.requests).toHaveLength(20)
       }
-      expect([await deliver(), receipts.length]).toEqual([200, 1])
+      expect(await deliver()).toBe(200)
+      expect(receipts).toHaveLength(1)
     })
   })
 })
@@ -306,11 +337,15 @@ describe.each(CARDS)('a card payment at %s', (name) => {
 
     await pay()
     await advanceTime(5 * MINUTE_MS)
-    expect([await deliver(), receipts]).toEqual([503, []])
+    expect(await deliver()).toBe(503)
+    expect(receipts).toEqual([])
 
     provider.onPost = undefined
     await advanceTime(10 * MINUTE_MS)
-    expect([await deliver(), receipts.length, provider.charges.length, reports]).toEqual([200, 1, 1, []])
+    expect(await deliver()).toBe(200)
+    expect(receipts).toHaveLength(1)
+    expect(provider.charges).toHaveLength(1)
+    expect(reports).toEqual([])
   })
 
   test('is reported if its try has ended without a response', async () => {
@@ -318,7 +353,10 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     provider.onPost = loseResponse
     await pay()
     await advanceTime(2 * DAY_MS)
-    expect([await deliver(), receipts, provider.charges.length, reports.length]).toEqual([200, [], 1, 1])
+    expect(await deliver()).toBe(200)
+    expect(receipts).toEqual([])
+    expect(provider.charges).toHaveLength(1)
+    expect(reports).toHaveLength(1)
   })
 
   test('is not resent for a made-up event', async () => {
@@ -341,7 +379,10 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     while (provider.payments.length === 0) await flushPending()
     expect(await deliver()).toBe(503)
     await settled(click)
-    expect([await deliver(), receipts.length, provider.posts.length, reports]).toEqual([200, 1, 1, []])
+    expect(await deliver()).toBe(200)
+    expect(receipts).toHaveLength(1)
+    expect(provider.posts).toHaveLength(1)
+    expect(reports).toEqual([])
   })
 
   test('gets 200 for a failed try, and ships the next one', async () => {
@@ -351,7 +392,10 @@ describe.each(CARDS)('a card payment at %s', (name) => {
     const failure = makeUpEvent(name, provider.latest.id)
     expect(await deliver(failure.clone())).toBe(200)
     await pay('ok', 'second-click')
-    expect([await deliver(failure), await deliver(), receipts.length, reports]).toEqual([200, 200, 1, []])
+    expect(await deliver(failure)).toBe(200)
+    expect(await deliver()).toBe(200)
+    expect(receipts).toHaveLength(1)
+    expect(reports).toEqual([])
   })
 })
 
@@ -366,7 +410,10 @@ describe.each(HOSTED)('a payment session at %s', (name) => {
 
     provider.pay()
     await advanceTime(MINUTE_MS)
-    expect([await deliver(), await deliver(), receipts.length, reports]).toEqual([200, 200, 1, []])
+    expect(await deliver()).toBe(200)
+    expect(await deliver()).toBe(200)
+    expect(receipts).toHaveLength(1)
+    expect(reports).toEqual([])
   })
 
   test('is looked up alone, and reaches the handler also if another session was paid', async () => {
@@ -379,8 +426,10 @@ describe.each(HOSTED)('a payment session at %s', (name) => {
     provider.pay()
     provider.pay(old)
     provider.requests.length = 0
-    expect([await deliver(), provider.gets.length]).toEqual([200, 1])
-    expect([await deliver(makeUpEvent(name, old.id)), reports]).toEqual([200, []])
+    expect(await deliver()).toBe(200)
+    expect(provider.gets).toHaveLength(1)
+    expect(await deliver(makeUpEvent(name, old.id))).toBe(200)
+    expect(reports).toEqual([])
     expect(receipts).toMatchObject([{ amount: 7000 }, { amount: 5000 }])
   })
 })
@@ -395,11 +444,13 @@ test.each([
 
   // After a 200 the provider would not repeat the event, so the payment would never be reported.
   provider.onGet = respondWith(200, error)
-  expect([await deliver(), reports.length]).toEqual([503, 0])
+  expect(await deliver()).toBe(503)
+  expect(reports).toHaveLength(0)
 
   provider.onGet = undefined
   await advanceTime(MINUTE_MS)
-  expect([await deliver(), reports.length]).toEqual([200, 1])
+  expect(await deliver()).toBe(200)
+  expect(reports).toHaveLength(1)
 })
 
 test('leaves the handler of a frozen process to resume()', async () => {
@@ -413,7 +464,8 @@ test('leaves the handler of a frozen process to resume()', async () => {
   await advanceTime(5000)
   await settled(frozen.billing.close({ withinMs: 0 }))
   const { billing, deliver, receipts } = openWebhookShop('razorpay', { provider: frozen.provider, client: { journal } })
-  expect([await deliver(), receipts]).toEqual([200, []])
+  expect(await deliver()).toBe(200)
+  expect(receipts).toEqual([])
 
   await advanceTime(10 * MINUTE_MS)
   await settled(billing.resume())
@@ -423,7 +475,9 @@ test('leaves the handler of a frozen process to resume()', async () => {
 test('ships at Mollie without ?order= in the URL', async () => {
   const { deliver, payUnseen, provider, receipts, reports } = openWebhookShop('mollie')
   await payUnseen()
-  expect([await deliver(provider.createWebhook(WEBHOOK_URL)), receipts.length, reports]).toEqual([200, 1, []])
+  expect(await deliver(provider.createWebhook(WEBHOOK_URL))).toBe(200)
+  expect(receipts).toHaveLength(1)
+  expect(reports).toEqual([])
 })
 
 test("ignores a sale at Square's till without a look-up", async () => {
@@ -431,14 +485,17 @@ test("ignores a sale at Square's till without a look-up", async () => {
   await payUnseen()
   provider.latest.overrides = withOrderId(undefined)
   provider.requests.length = 0
-  expect([await deliver(), provider.requests, reports]).toEqual([200, [], []])
+  expect(await deliver()).toBe(200)
+  expect(provider.requests).toEqual([])
+  expect(reports).toEqual([])
 })
 
 test('responds with 413 over 4 MiB, and with 503 and a log to a consumed body', async () => {
   const { deliver, readLog } = openWebhookShop('paystack')
   const largest = postJson(WEBHOOK_URL, '{}'.padEnd(4 * 2 ** 20))
   expect(await deliver(postJson(WEBHOOK_URL, '{}'.padEnd(4 * 2 ** 20 + 1)))).toBe(413)
-  expect([await deliver(largest), await deliver(largest)]).toEqual([200, 503])
+  expect(await deliver(largest)).toBe(200)
+  expect(await deliver(largest)).toBe(503)
   expect(readLog()).toContain('request.clone()')
 })
 

@@ -110,7 +110,8 @@ describe('after a switchover to a logical replica, whose sequences are behind', 
     await journal.insert(order(10), []).catch((error: unknown) => errors.push(error))
     for (const error of errors)
       await admin.query(/SELECT setval.*;/.exec(String(error))?.[0] ?? expect.fail(String(error)))
-    expect([await hear('a'), await journal.insert(order(10), [])]).toEqual([200, { inserted: true }])
+    expect(await hear('a')).toBe(200)
+    expect(await journal.insert(order(10), [])).toEqual({ inserted: true })
   })
 })
 
@@ -120,7 +121,8 @@ test.each(['hear', 'debit'] as const)('the inbox discards a read-only connection
   await send('before')
   await pool.query('SET default_transaction_read_only = on')
   // A webhook is stored by the opening statements, which are retried on another connection.
-  expect([await send('after'), await send('after')]).toEqual([way === 'hear' ? 200 : 500, 200])
+  expect(await send('after')).toEqual(way === 'hear' ? 200 : 500)
+  expect(await send('after')).toBe(200)
 })
 
 test('closing a journal keeps the error listener for an inbox on the same pool', async () => {
@@ -192,14 +194,16 @@ test.each(['XX000', '25P03', '25P04', '57P04'])(
       },
     })
 
-    expect([await journal.insert(order(1), []), ended]).toEqual([{ inserted: true }, 1])
+    expect(await journal.insert(order(1), [])).toEqual({ inserted: true })
+    expect(ended).toBe(1)
   },
 )
 
 test('explains how to migrate if the role may not create tables', async () => {
   const { journal, hear, errors } = setUp(await poolOfRole())
   await expect(journal.countOpen()).rejects.toThrow(/create tables in the schema .*postgresJournalSql/)
-  expect([await hear('a'), String(errors)]).toEqual([500, expect.stringContaining('inboxSql')])
+  expect(await hear('a')).toBe(500)
+  expect(String(errors)).toEqual(expect.stringContaining('inboxSql'))
 })
 
 test.runIf(isOurServer)('treats Neon as durable although fsync is off', async () => {
@@ -207,7 +211,8 @@ test.runIf(isOurServer)('treats Neon as durable although fsync is off', async ()
   onTestFinished(() => configure('fsync', 'on'))
   await expect(setUp().journal.countOpen()).rejects.toThrow('fsync off')
   const { journal } = setUp(poolOf({ options: '-c neon.timeline_id=0123456789abcdef0123456789abcdef' }))
-  expect([await journal.insert(order(1), []), journal.durable]).toEqual([{ inserted: true }, true])
+  expect(await journal.insert(order(1), [])).toEqual({ inserted: true })
+  expect(journal.durable).toBe(true)
 })
 
 test('filters a listing by key prefix in SQL', async () => {

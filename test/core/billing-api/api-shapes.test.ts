@@ -161,7 +161,9 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
 
         const { status, key } = await call(billing)
         await settled(billing.close())
-        expect([status, (await settled(anotherClient().resume())).succeeded, server.effects]).toEqual(['unknown', 1, 1])
+        expect(status).toBe('unknown')
+        expect((await settled(anotherClient().resume())).succeeded).toBe(1)
+        expect(server.effects).toBe(1)
 
         const [method, path, fields] = request
         const body = 'field' in place ? { ...fields, requestId: key } : fields
@@ -216,6 +218,7 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
     expect(await call(billing)).toMatchObject({ status: 'unknown', reason: 'takes-no-key' })
     await settled(anotherClient().resume())
     await call(anotherClient())
-    expect([server.effects, await findAlerts(billing)]).toMatchObject([1, [{ reason: 'unknown' }]])
+    expect(server.effects).toBe(1)
+    expect(await findAlerts(billing)).toMatchObject([{ reason: 'unknown' }])
   })
 })

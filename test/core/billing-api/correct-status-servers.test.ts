@@ -51,7 +51,8 @@ async function expectRejectionsToBeFinal(wallet: Wallet, { billing, spend }: Ret
     expect(await spend(click)).toMatchObject({ status: 'rejected', attempts: 1, rejection: { kind: 'declined' } })
   wallet.credits = 10
   await billing.resume()
-  expect([(await spend('d')).status, wallet.credits]).toEqual(['succeeded', 9])
+  expect((await spend('d')).status).toBe('succeeded')
+  expect(wallet.credits).toBe(9)
 }
 
 describe('Apollo Server', () => {
@@ -102,7 +103,8 @@ describe('Apollo Server', () => {
   test('retries a database error in a 200', async () => {
     const { wallet, spend } = await setUpGraphql()
     Object.assign(wallet, { credits: 10, failures: 2 })
-    expect([await spend('a'), wallet.credits]).toMatchObject([{ status: 'succeeded', attempts: 3 }, 9])
+    expect(await spend('a')).toMatchObject({ status: 'succeeded', attempts: 3 })
+    expect(wallet.credits).toBe(9)
   })
 
   test('tells the credentials callback about an expired session in a 200', async () => {
@@ -115,13 +117,15 @@ describe('Apollo Server', () => {
     wallet.credits = 10
 
     expect(await spend('a')).toMatchObject({ reason: 'unauthorized' })
-    expect([await billing.resume(), wallet.credits]).toMatchObject([{ succeeded: 1 }, 9])
+    expect(await billing.resume()).toMatchObject({ succeeded: 1 })
+    expect(wallet.credits).toBe(9)
   })
 
   test('a failed field of the result is a success', async () => {
     const { wallet, spend } = await setUpGraphql({}, 'id left')
     wallet.credits = 10
-    expect([await spend('a'), wallet.credits]).toMatchObject([{ status: 'succeeded', attempts: 1 }, 9])
+    expect(await spend('a')).toMatchObject({ status: 'succeeded', attempts: 1 })
+    expect(wallet.credits).toBe(9)
   })
 })
 
@@ -171,7 +175,8 @@ describe('Express with plain text', () => {
     const client = await setUpExpress({ header: 'Idempotency-Key' })
     await expectRejectionsToBeFinal(client.wallet, client)
     client.wallet.failures = 1
-    expect([await client.spend('e'), client.wallet.credits]).toMatchObject([{ status: 'succeeded', attempts: 2 }, 8])
+    expect(await client.spend('e')).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect(client.wallet.credits).toBe(8)
   })
 
   test('a write without a key that provably was not sent stays queued', async () => {

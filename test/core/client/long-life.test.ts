@@ -51,7 +51,8 @@ test('heap, timers and listeners have not grown after 50,000 operations', async 
     for (let done = operations; done < total; done += OPERATIONS_A_ROUND) {
       await settled(Promise.all(Array.from({ length: OPERATIONS_A_ROUND }, call)))
       await advanceTime(30 * 60_000)
-      expect([keys.size, handled]).toEqual([OPERATIONS_A_ROUND, operations])
+      expect(keys.size).toEqual(OPERATIONS_A_ROUND)
+      expect(handled).toEqual(operations)
       keys.clear()
 
       vi.setSystemTime(Date.now() + 50 * DAY_MS)

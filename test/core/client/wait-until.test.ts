@@ -27,7 +27,8 @@ test('waitUntil keeps the runtime alive until queued and retried background writ
 
   for (const operationId of ['a', 'b', 'c']) await billing.charge(coffee, { operationId, background: true })
   await settled(drain())
-  expect([fakeApi.ledger.effects.length, await journal.countOpen()]).toEqual([3, []])
+  expect(fakeApi.ledger.effects).toHaveLength(3)
+  expect(await journal.countOpen()).toEqual([])
   expect(Date.now() - startedAtMs).toBeLessThan(20_000)
 })
 
@@ -96,7 +97,8 @@ test('without waitUntil, resume() waits for a slow callback, so that a cron job 
   onPaid.mockRejectedValueOnce(new Error('The shop is down.'))
   await pay()
   await settled(payments.resume())
-  expect([onPaid.mock.calls.length, await journal.countOpen()]).toEqual([2, []])
+  expect(onPaid.mock.calls).toHaveLength(2)
+  expect(await journal.countOpen()).toEqual([])
 })
 
 test('stripePayments reports a waitUntil that throws, and still takes the payment', async () => {

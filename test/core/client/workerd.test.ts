@@ -133,7 +133,8 @@ describe('without waitUntil', () => {
     await abandon([`/rent/a/${card}`], () => stripe.ledger.charges.length)
     release()
     await call('/resume-payments')
-    expect([paid, stripe.ledger.charges.length]).toEqual([['a'], 1])
+    expect(paid).toEqual(['a'])
+    expect(stripe.ledger.charges).toHaveLength(1)
   })
 
   test('close() does not wait for a Worker request that has ended, and later calls are rejected', LONG, async () => {
@@ -150,7 +151,8 @@ describe('without waitUntil', () => {
     const { fakeApi, call } = await setUp()
     expect(await call('/unbound/order-1')).toMatch(/^InvalidInputError.*=> ctx\.waitUntil/s)
     expect(await call('/no-journal/order-1')).toMatch(/^JournalUnavailableError.*d1Driver/)
-    expect([await call('/list'), fakeApi.ledger.requests]).toEqual([[], []])
+    expect(await call('/list')).toEqual([])
+    expect(fakeApi.ledger.requests).toEqual([])
   })
 })
 
@@ -162,7 +164,8 @@ describe('with waitUntil', () => {
     expect(await call('/queue/order-1')).toMatchObject({ status: 'queued' })
     release()
     await expect.poll(() => call('/list'), SOON).toEqual(['succeeded'])
-    expect([fakeApi.ledger.requests.length, fakeApi.ledger.effects.length]).toEqual([3, 1])
+    expect(fakeApi.ledger.requests).toHaveLength(3)
+    expect(fakeApi.ledger.effects).toHaveLength(1)
 
     const finish = hold('/paid/')
     await abandon([`/rent/a/${card}`], () => paid.length)
@@ -203,7 +206,9 @@ describe.each([
       for (const release of releases) release()
       expect(await call('/list')).toEqual(['sending'])
       expect(await Promise.all(paths.map(call))).toMatchObject([{ status: 'succeeded' }, { status: 'paid' }])
-      expect([fakeApi.ledger.effects.length, stripe.ledger.charges.length, paid]).toEqual([1, 1, ['a']])
+      expect(fakeApi.ledger.effects).toHaveLength(1)
+      expect(stripe.ledger.charges).toHaveLength(1)
+      expect(paid).toEqual(['a'])
     },
   )
 })

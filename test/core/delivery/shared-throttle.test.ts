@@ -110,7 +110,8 @@ test(
       const one = await run(1)
       const two = await run(2)
       expect(two.requests).toBeLessThan(1.7 * one.requests)
-      expect([one.effects, two.effects]).toEqual([40, 40])
+      expect(one.effects).toBe(40)
+      expect(two.effects).toBe(40)
     } finally {
       removeTree(folder)
     }

@@ -13,7 +13,8 @@ test('a rate limit widens the gap up to its cap, and a success narrows it', asyn
     })
     return waitMs
   }
-  expect([await takeTurn(), await takeTurn()]).toEqual([0, 0])
+  expect(await takeTurn()).toBe(0)
+  expect(await takeTurn()).toBe(0)
 
   for (let count = 0; count < 50; count += 1) spacing.slowDown(false)
   expect(await takeTurn()).toBe(MAX_GAP_MS)

@@ -187,7 +187,9 @@ describe('resume()', () => {
     for (const operationId of ids(6)) await settled(anotherClient(signedOut).charge(coffee, { operationId }))
     shop.work = ({ operationId }) => sleep(10_000).then(() => operationId === 'order-0' && fail())
     expect(await settled(billing.resume())).toMatchObject({ succeeded: 6, handlersDue: 1 })
-    expect([shop.begun.length, shop.handled.length, shop.mostRunning]).toEqual([6, 5, 2])
+    expect(shop.begun).toHaveLength(6)
+    expect(shop.handled).toHaveLength(5)
+    expect(shop.mostRunning).toBe(2)
   })
 
   test('starts no handler after its time limit, and the next pass begins with the untried ones', async () => {

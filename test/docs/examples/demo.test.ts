@@ -66,7 +66,9 @@ test('counts the effects that the README and the comparison show, and cleans up'
   }
 
   const client = toTable('client', ({ charges, usage, credits, says, shipped, alerted }) => {
-    expect([usage, credits, says]).toStrictEqual([charges, charges, shipped ? 'paid' : 'unknown'])
+    expect(usage).toStrictEqual(charges)
+    expect(credits).toStrictEqual(charges)
+    expect(says).toStrictEqual(shipped ? 'paid' : 'unknown')
     if (alerted) return `${TIMES[charges]}, alert`
     return charges > 0 && !shipped ? 'not shipped' : `${TIMES[charges]}`
   })

@@ -60,7 +60,9 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     const { shop } = await abandon(cart, fake)
     await advanceTime(2 * DAY_MS)
     await shop.runCron()
-    expect([await shop.cancel(), await shop.find(), shop.shop.failed]).toEqual(['processing', 'processing', []])
+    expect(await shop.cancel()).toBe('processing')
+    expect(await shop.find()).toBe('processing')
+    expect(shop.shop.failed).toEqual([])
   })
 
   test.each([true, false])(
@@ -122,7 +124,8 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     shop.stripe.answerCheck(intentId, 'yes')
     for (const event of shop.stripe.events.slice())
       await settled(shop.payments.handle(await shop.stripe.webhook(event)))
-    expect([shop.paid.length, shop.stripe.session(url).status]).toEqual([1, hasPaidAgain ? 'complete' : 'expired'])
+    expect(shop.paid).toHaveLength(1)
+    expect(shop.stripe.session(url).status).toEqual(hasPaidAgain ? 'complete' : 'expired')
     expect((await findAlerts(shop.journal)).map(({ reason }) => reason)).toEqual(reasons)
   })
 })

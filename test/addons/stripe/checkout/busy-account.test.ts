@@ -169,7 +169,8 @@ test('a wait for the search runs no onFailed, and the cron job ends the session'
   shop.stripe.addTraffic({ paid: 15 })
   expect(await shop.checkout({ stripe: TWO_PACKS })).toEqual({ status: 'checking', retryAfterMs: 15_000 })
   await shop.runCron()
-  expect([await shop.journal.countOpen(), shop.shop.failed]).toEqual([[], []])
+  expect(await shop.journal.countOpen()).toEqual([])
+  expect(shop.shop.failed).toEqual([])
 })
 
 test('a pruned order of a connected account is searched for only there', async () => {
@@ -261,8 +262,10 @@ test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
   await advanceTime(2 * DAY_MS)
   await call(shop)
   await call(shop)
-  expect([countRequests(shop.shop, 'search'), countRequests(shop.shop, 'list-sessions')]).toEqual([0, 0])
-  expect([await shop.cancel(), countRequests(shop.shop, 'search')]).toEqual(['canceled', 1])
+  expect(countRequests(shop.shop, 'search')).toBe(0)
+  expect(countRequests(shop.shop, 'list-sessions')).toBe(0)
+  expect(await shop.cancel()).toBe('canceled')
+  expect(countRequests(shop.shop, 'search')).toBe(1)
 })
 
 test(
@@ -318,7 +321,8 @@ test("the webhooks of a guest's payment read no list", async () => {
   await shop.deliver(shop.stripe.events.slice(from))
   shop.finish(url, 'succeeded')
   await shop.deliver(shop.stripe.events.slice(from))
-  expect([shop.paid.length, countRequests(shop.shop, 'list-sessions')]).toEqual([1, 0])
+  expect(shop.paid).toHaveLength(1)
+  expect(countRequests(shop.shop, 'list-sessions')).toBe(0)
 })
 
 test('the webhooks of a declined card read no list after the session has completed for free', async () => {

@@ -16,7 +16,9 @@ test.each([0, 200])('two concurrent checkout() calls get the same Checkout URL (
   const url = await shop.open()
   expect(answers).toEqual([url, url].map(() => ({ status: 'requires-action', url })))
   expect(shop.stripe.ledger.sessions).toHaveLength(1)
-  expect([shop.pay(url), shop.pay(url), await shop.find()]).toEqual(['paid', 'closed', 'paid'])
+  expect(shop.pay(url)).toBe('paid')
+  expect(shop.pay(url)).toBe('closed')
+  expect(await shop.find()).toBe('paid')
   shop.expectPaidOnce(5000)
 })
 
@@ -98,7 +100,8 @@ test.each(['at once', 'later'])(
     await shop.runCron()
     await shop.deliver()
     shop.expectPaidOnce(5000)
-    expect([await shop.find(), shop.shop.failed]).toEqual(['paid', []])
+    expect(await shop.find()).toBe('paid')
+    expect(shop.shop.failed).toEqual([])
   },
 )
 
@@ -112,7 +115,8 @@ test('an order can still be paid after twelve Checkout Sessions expired in twelv
   shop.pay(await shop.open())
   await shop.find()
   shop.expectPaidOnce(5000)
-  expect([shop.urls.size, shop.shop.failed]).toEqual([13, []])
+  expect(shop.urls.size).toBe(13)
+  expect(shop.shop.failed).toEqual([])
 })
 
 test('limits an order to ten Checkout Sessions a day', async () => {

@@ -40,7 +40,8 @@ describe.each([
 test('a card expires the embedded form', async () => {
   const shop = new HostedShop()
   const secret = await shop.open({ stripe: { ...PACK, ui_mode: 'embedded_page', redirect_on_completion: 'never' } })
-  expect([await shop.payByCard(VISA), shop.pay(secret)]).toEqual(['succeeded', 'closed'])
+  expect(await shop.payByCard(VISA)).toBe('succeeded')
+  expect(shop.pay(secret)).toBe('closed')
 })
 
 test('the answer is typed by the form', async () => {
@@ -50,8 +51,6 @@ test('the answer is typed by the form', async () => {
   const hosted = await shop.step(shop.payments.checkout('b', { stripe: PACK }))
   expectTypeOf(embedded).extract<{ status: 'requires-action' }>().toHaveProperty('clientSecret').toBeString()
   expectTypeOf(hosted).extract<{ status: 'requires-action' }>().toHaveProperty('url').toBeString()
-  expect([Object.keys(embedded), Object.keys(hosted)]).toEqual([
-    ['status', 'clientSecret'],
-    ['status', 'url'],
-  ])
+  expect(Object.keys(embedded)).toEqual(['status', 'clientSecret'])
+  expect(Object.keys(hosted)).toEqual(['status', 'url'])
 })

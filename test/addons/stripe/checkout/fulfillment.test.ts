@@ -67,7 +67,8 @@ test("does not mark an order paid from the success URL's query string or a webho
   await shop.deliver([
     { ...envelope, type: 'checkout.session.completed', data: { object }, pending_webhooks: 1, request: null },
   ])
-  expect([await shop.find(), shop.paid]).toEqual(['requires-action', []])
+  expect(await shop.find()).toBe('requires-action')
+  expect(shop.paid).toEqual([])
 })
 
 test.each([
@@ -199,7 +200,8 @@ test.each<[string, CheckoutParams['stripe'], SessionInput, number, string]>([
 
   await shop.deliver()
   expect(shop.paid).toMatchObject([{ id, amount, currency }])
-  expect([shop.stripe.ledger.sessions.length, shop.shop.errors]).toEqual([1, []])
+  expect(shop.stripe.ledger.sessions).toHaveLength(1)
+  expect(shop.shop.errors).toEqual([])
 })
 
 test('returns other-payment instead of paid to a different customer', async () => {
@@ -227,7 +229,8 @@ test('reports refunds and a dispute of a Checkout payment to onReversed', async 
   const url = await shop.open()
   shop.pay(url)
   const refund = async () => await shop.step(shop.boot().refund(ID, { id: 'return-1', amount: 500 }))
-  expect([await refund(), await refund()]).toMatchObject([{ status: 'refunded' }, { status: 'refunded' }])
+  expect(await refund()).toMatchObject({ status: 'refunded' })
+  expect(await refund()).toMatchObject({ status: 'refunded' })
 
   const intent = shop.stripe.sessionIntent(url)?.id ?? ''
   shop.stripe.refund(intent, 700)

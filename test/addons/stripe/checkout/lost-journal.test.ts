@@ -59,14 +59,16 @@ describe.each(LOSSES.flatMap((loss) => ['cus_1', undefined].map((customer) => ({
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, customer)
       await lose(1000)
-      expect([await shop.payByCard(VISA), shop.pay(url)]).toEqual(['succeeded', 'closed'])
+      expect(await shop.payByCard(VISA)).toBe('succeeded')
+      expect(shop.pay(url)).toBe('closed')
     })
 
     test('cancel() expires the open Checkout Session', async () => {
       const shop = new HostedShop()
       const { url, lose } = await openAndLose(shop, loss, customer)
       await lose(1000)
-      expect([await shop.cancel(), shop.pay(url)]).toEqual(['canceled', 'closed'])
+      expect(await shop.cancel()).toBe('canceled')
+      expect(shop.pay(url)).toBe('closed')
     })
 
     test('creates no second session while a bank debit is processing', async () => {
@@ -188,7 +190,8 @@ describe("a duplicate Checkout Session with the order's metadata", () => {
     const shop = new HostedShop()
     const { url, stray } = await openWithStray(shop)
     await shop.step(shop.payments.restore({ since: Date.now() - DAY_MS }))
-    expect([shop.pay(stray), shop.pay(url)]).toEqual(['closed', 'paid'])
+    expect(shop.pay(stray)).toBe('closed')
+    expect(shop.pay(url)).toBe('paid')
   })
 
   test('accepts a payment of the duplicate session, and expires the original session', async () => {

@@ -68,7 +68,8 @@ describe.each<[string, Partial<CheckoutParams>]>([
       await advanceTime(25 * HOUR_MS)
       await shop.step(versions[first].resume())
       await shop.step(versions[second].resume())
-      expect([shop.stripe.ledger.sessions.length, calls]).toEqual([1, ['expired']])
+      expect(shop.stripe.ledger.sessions).toHaveLength(1)
+      expect(calls).toEqual(['expired'])
     })
 
     test.each([
@@ -102,7 +103,8 @@ describe('after a create that Stripe has rejected', () => {
 
     shop.pay(url)
     await shop.runCron()
-    expect([calls, shop.shop.errors]).toEqual([['paid'], []])
+    expect(calls).toEqual(['paid'])
+    expect(shop.shop.errors).toEqual([])
   })
 
   test.each(['kept', 'lost', 'lost and rebuilt'])(
@@ -122,7 +124,9 @@ describe('after a create that Stripe has rejected', () => {
 
       await shop.runCron()
       expect(shop.stripe.intent(placeholder)).toMatchObject({ amount: 1000, status: 'requires_payment_method' })
-      expect([shop.stripe.ledger.charges.length, calls, shop.shop.errors]).toEqual([1, ['paid'], []])
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+      expect(calls).toEqual(['paid'])
+      expect(shop.shop.errors).toEqual([])
     },
   )
 })

@@ -22,7 +22,9 @@ describe('a price change while a Checkout Session is open', () => {
       const shop = new HostedShop({ faults: [loseResponse({ kind: 'expire-session', when })] })
       const old = await shop.open()
       const url = await shop.open({ stripe: TWO_PACKS })
-      expect([shop.pay(old), shop.pay(url), await shop.find()]).toEqual(['closed', 'paid', 'paid'])
+      expect(shop.pay(old)).toBe('closed')
+      expect(shop.pay(url)).toBe('paid')
+      expect(await shop.find()).toBe('paid')
       shop.expectPaidOnce(10_000)
       expect(shop.shop.failed).toEqual([])
     },
@@ -135,7 +137,8 @@ describe('card payments while a Checkout Session is open', () => {
 
     const second = await shop.open()
     expect(await shop.payBySavedCard(VISA)).toMatchObject({ status: 'paid' })
-    expect([shop.pay(first), shop.pay(second)]).toEqual(['closed', 'closed'])
+    expect(shop.pay(first)).toBe('closed')
+    expect(shop.pay(second)).toBe('closed')
     expect(await shop.checkout()).toMatchObject({ status: 'paid' })
 
     shop.expectPaidOnce(5000)
@@ -169,7 +172,8 @@ describe('cancel()', () => {
   test('expires the Checkout Session and cancels the order', async () => {
     const shop = new HostedShop()
     const url = await shop.open()
-    expect([await shop.cancel(), shop.pay(url)]).toEqual(['canceled', 'closed'])
+    expect(await shop.cancel()).toBe('canceled')
+    expect(shop.pay(url)).toBe('closed')
     expect(await shop.checkout()).toEqual({ status: 'refused', code: 'canceled' })
   })
 
@@ -185,7 +189,8 @@ describe('cancel()', () => {
     shop.defaults = { stripe: PACK }
     const url = await shop.open()
     await expect(shop.cancel()).rejects.toThrow('not confirmed')
-    expect([shop.pay(url), await shop.find()]).toEqual(['paid', 'paid'])
+    expect(shop.pay(url)).toBe('paid')
+    expect(await shop.find()).toBe('paid')
   })
 
   test('returns "processing" while an OXXO voucher can still be paid', async () => {

@@ -60,7 +60,8 @@ test('a subscriber gets no page, and signs up again once her subscription has en
   const returnUrl = (orderId: string): string => `https://saas.example/thanks?order=${orderId}`
   expect(await click({ returnUrl })).toMatchObject({ orderId: 'plan:ada:2', status: 'requires-action' })
   expect(stripe.ledger.sessions.at(-1)?.success_url).toBe(returnUrl('plan:ada:2'))
-  expect([shop.told, shop.errors]).toEqual([['plan:ada:1'], []])
+  expect(shop.told).toEqual(['plan:ada:1'])
+  expect(shop.errors).toEqual([])
 })
 
 test.each([
@@ -105,14 +106,16 @@ test.each(['the same order', 'a later order'])('an abandoned 3-D Secure stops bl
 
   await advanceTime(60_000)
   stripe.paySession(await open())
-  expect([(await click()).status, stripe.ledger.subscriptions.length]).toEqual(['subscribed', 1])
+  expect((await click()).status).toBe('subscribed')
+  expect(stripe.ledger.subscriptions).toHaveLength(1)
 })
 
 test('expires the open page once another subscription shows up', async () => {
   const { stripe, click, open } = openSaas()
   const url = await open()
   stripe.addSubscription({ customer: 'cus_1', price: 'price_pro' })
-  expect([(await click()).status, stripe.paySession(url).status]).toEqual(['subscribed', 'closed'])
+  expect((await click()).status).toBe('subscribed')
+  expect(stripe.paySession(url).status).toBe('closed')
 })
 
 test('`ignore` passes over add-ons, and never over a subscription of this name', async () => {
@@ -157,7 +160,8 @@ test('a first debit is processing, and after its failure subscription-unpaid unt
 
   stripe.cancelSubscription(subscription)
   await open()
-  expect([shop.failed, shop.told]).toEqual([['plan:ada:1: subscription-unpaid'], []])
+  expect(shop.failed).toEqual(['plan:ada:1: subscription-unpaid'])
+  expect(shop.told).toEqual([])
 })
 
 describe('after nextOrderId and checkout', () => {
@@ -189,7 +193,8 @@ describe('after nextOrderId and checkout', () => {
     const { shop, stripe, open, checkout } = openSaas()
     stripe.paySession(await checkout('plan:ada:1'))
     stripe.cancelSubscription(stripe.ledger.subscriptions[0]?.id ?? '')
-    expect([await checkout('plan:ada:2'), shop.told]).toEqual([await open(), ['plan:ada:1']])
+    expect(await checkout('plan:ada:2')).toEqual(await open())
+    expect(shop.told).toEqual(['plan:ada:1'])
   })
 
   test('leaves the sessions of another scope alone', async () => {
@@ -198,14 +203,16 @@ describe('after nextOrderId and checkout', () => {
     shop.payments = shop.newBackend({ scope: 'other/test' })
     const other = await checkout('plan:ada:4')
     shop.payments = payments
-    expect([(await click()).orderId, stripe.session(other).status]).toEqual(['plan:ada:1', 'open'])
+    expect((await click()).orderId).toBe('plan:ada:1')
+    expect(stripe.session(other).status).toBe('open')
   })
 
   test.each([false, true])('expires the session of an earlier order (journal lost: %s)', async (isLost) => {
     const { stripe, open, checkout, loseJournal } = openSaas()
     const [first, second] = [await checkout('plan:ada:1'), await checkout('plan:ada:9')]
     if (isLost) loseJournal()
-    expect([await open(), stripe.paySession(first).status]).toEqual([second, 'closed'])
+    expect(await open()).toEqual(second)
+    expect(stripe.paySession(first).status).toBe('closed')
   })
 
   test('waits for the 3-D Secure of an earlier order', async () => {
@@ -219,7 +226,8 @@ describe('after nextOrderId and checkout', () => {
   test('leaves the sessions of another name alone', async () => {
     const { stripe, click, checkout } = openSaas()
     const other = await checkout('add-on:ada:4')
-    expect([(await click()).orderId, stripe.session(other).status]).toEqual(['plan:ada:1', 'open'])
+    expect((await click()).orderId).toBe('plan:ada:1')
+    expect(stripe.session(other).status).toBe('open')
   })
 })
 
@@ -239,7 +247,8 @@ test('finds the subscription of an earlier customer ID by its metadata', async (
   const id = await subscribe()
   await click()
   // The search is a minute late.
-  expect([(await click({ customer: 'cus_2' })).status, shop.errors.length]).toEqual(['checking', 1])
+  expect((await click({ customer: 'cus_2' })).status).toBe('checking')
+  expect(shop.errors).toHaveLength(1)
 
   await advanceTime(DAY_MS)
   expect(await click({ customer: 'cus_2' })).toMatchObject({ status: 'subscribed', subscription: { id } })
@@ -303,7 +312,9 @@ describe('creates no session', () => {
   ])('if %s', async (_, fault, status, errors) => {
     const { shop, stripe, click } = openSaas()
     stripe.faults.add(fault)
-    expect([(await click()).status, shop.errors.length, stripe.ledger.sessions]).toEqual([status, errors, []])
+    expect((await click()).status).toEqual(status)
+    expect(shop.errors).toHaveLength(errors)
+    expect(stripe.ledger.sessions).toEqual([])
   })
 
   test.each([{ customer: undefined }, { stripe: { ...PRO, mode: 'payment' } }, { ignore: true }, { plan: 'pro' }])(
@@ -363,7 +374,8 @@ describe("nextOrderId with used: 'fulfilled'", () => {
 
     await advanceTime(DAY_MS)
     await settled(working.resume())
-    expect([await next(), shop.told]).toEqual(['pack:ada:3', ['pack:ada:1', 'pack:ada:2']])
+    expect(await next()).toBe('pack:ada:3')
+    expect(shop.told).toEqual(['pack:ada:1', 'pack:ada:2'])
   })
 
   test('finds the end of any number of orders, and reads few of a thousand', { tags: 'full' }, async () => {

@@ -110,7 +110,8 @@ test('onPaid may undo a part of its work with a savepoint', async () => {
 
   await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })
   await shop.payments.resume()
-  expect([await listSteps(), shop.errors]).toEqual([['paid'], []])
+  expect(await listSteps()).toEqual(['paid'])
+  expect(shop.errors).toEqual([])
 })
 
 test.each([
@@ -132,5 +133,6 @@ test.each([
 
   await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })
   await shop.payments.resume()
-  expect([await listSteps(), shop.errors]).toEqual([['paid'], []])
+  expect(await listSteps()).toEqual(['paid'])
+  expect(shop.errors).toEqual([])
 })

@@ -94,7 +94,8 @@ describe('on PostgreSQL', () => {
     })
     await trigger(PLAN)
     expect(results).toEqual([{ status: 'declined', code: 'not-paid' }])
-    expect([await cancel(shop.payments), shop.errors]).toEqual(['canceled', []])
+    expect(await cancel(shop.payments)).toBe('canceled')
+    expect(shop.errors).toEqual([])
   })
 
   test(
@@ -125,7 +126,8 @@ describe('on PostgreSQL', () => {
 
       await vi.waitUntil(() => isRunning, { timeout: 30_000, interval: 10 })
       const [canceled] = await Promise.all([cancel(shop.payments), triggered])
-      expect([canceled, results]).toEqual(['canceled', ['canceled']])
+      expect(canceled).toBe('canceled')
+      expect(results).toEqual(['canceled'])
     },
   )
 })

@@ -29,7 +29,8 @@ describe.each<[string, (payments: StripePayments, id: string) => Promise<unknown
       expect((error as InvalidInputError).field).toMatch(/^(operationId|name|prefix)$/)
     }
 
-    expect([history.mock.calls.length, shop.stripe.ledger.requests.length]).toEqual([0, 0])
+    expect(history.mock.calls).toHaveLength(0)
+    expect(shop.stripe.ledger.requests).toHaveLength(0)
   })
 })
 

@@ -44,7 +44,9 @@ describe.each([
 
     shop.stripe.faults.clear()
     await runCron(shop)
-    expect([shop.stripe.ledger.charges, shop.told, shop.failed]).toEqual([[], [], []])
+    expect(shop.stripe.ledger.charges).toEqual([])
+    expect(shop.told).toEqual([])
+    expect(shop.failed).toEqual([])
     expect(await runJob(shop, card)).toMatchObject({ status: 'paid' })
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })

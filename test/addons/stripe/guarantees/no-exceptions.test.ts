@@ -76,14 +76,16 @@ describe('a failure that is due while another attempt is in 3-D Secure', () => {
     const shop = await setUp()
     shop.stripe.answerCheck(lastIntent(shop), 'yes')
     await runCron(shop)
-    expect([shop.told, shop.failed]).toEqual([[ID], []])
+    expect(shop.told).toEqual([ID])
+    expect(shop.failed).toEqual([])
   })
 
   test('is reported after the abandoned PaymentIntent is canceled', async () => {
     const shop = await setUp()
     await advanceTime(20 * MINUTE_MS)
     await settled(shop.payments.resume())
-    expect([shop.stripe.intent(lastIntent(shop)).status, shop.failed.length]).toEqual(['canceled', 1])
+    expect(shop.stripe.intent(lastIntent(shop)).status).toBe('canceled')
+    expect(shop.failed).toHaveLength(1)
   })
 })
 
@@ -101,7 +103,8 @@ test.each([
   await advanceTime(2 * MINUTE_MS)
   await settled(shop.payments.resume())
   expect(shop.failed).toEqual([`${ID}: not-paid`])
-  expect([await send(shop, token), shop.stripe.ledger.charges]).toEqual(['not-paid', []])
+  expect(await send(shop, token)).toBe('not-paid')
+  expect(shop.stripe.ledger.charges).toEqual([])
   expect(await postCharge(shop, VISA)).toBe('succeeded')
 })
 
@@ -118,7 +121,8 @@ test("a page's resend cannot pay after onFailed has reported the debit that over
   shop.stripe.settle(lastIntent(shop), 'failed')
   await settled(shop.payments.resume())
   await send(shop, token)
-  expect([shop.failed.length, shop.stripe.ledger.charges]).toEqual([1, []])
+  expect(shop.failed).toHaveLength(1)
+  expect(shop.stripe.ledger.charges).toEqual([])
 })
 
 describe('a closed order reports only canceled', () => {
@@ -160,7 +164,8 @@ describe('a limit leaves the last session payable', () => {
     shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', maxIntents: 1 })
     await shop.payByCard(DECLINED)
     const url = await shop.open()
-    expect([await shop.payByCard(VISA), shop.pay(url)]).toEqual(['too-many-tries', 'paid'])
+    expect(await shop.payByCard(VISA)).toBe('too-many-tries')
+    expect(shop.pay(url)).toBe('paid')
   })
 })
 
@@ -171,5 +176,6 @@ test('a resend pays as long as onFailed has not run', async () => {
   await send(shop, token)
   shop.stripe.faults.clear()
   await advanceTime(10 * MINUTE_MS)
-  expect([await send(shop, token), shop.failed]).toEqual(['succeeded', []])
+  expect(await send(shop, token)).toBe('succeeded')
+  expect(shop.failed).toEqual([])
 })

@@ -70,7 +70,8 @@ describe.each([
     shop.urls.clear()
     shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent: await createOldIntent(shop, card) })
     shop.stripe.faults.add(status(404, { kind: 'retrieve', times: 1, body: 'Not Found' }))
-    expect([await postCharge(shop.shop, VISA), countRequests(shop.shop, 'confirm')]).toEqual([state, 0])
+    expect(await postCharge(shop.shop, VISA)).toEqual(state)
+    expect(countRequests(shop.shop, 'confirm')).toBe(0)
   })
 
   test.each(['checkout', 'cancel'])('is the answer of %s()', async (call) => {
@@ -108,7 +109,8 @@ test('does not ask for a canceled one again', async () => {
   const intent = await createOldIntent(shop)
   const url = await shop.open({ intent })
   const before = countRequests(shop.shop, 'retrieve')
-  expect([await shop.open({ intent }), countRequests(shop.shop, 'retrieve')]).toEqual([url, before])
+  expect(await shop.open({ intent })).toEqual(url)
+  expect(countRequests(shop.shop, 'retrieve')).toEqual(before)
 })
 
 test('reports a second payment if it is named only after the order was paid', async () => {
@@ -117,7 +119,8 @@ test('reports a second payment if it is named only after the order was paid', as
   await postCharge(shop.shop, VISA)
   shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
   expect(await getState(shop.shop)).toBe('succeeded')
-  expect([shop.paid.length, shop.shop.errors.map(String)]).toEqual([1, [expect.stringContaining('paid twice')]])
+  expect(shop.paid).toHaveLength(1)
+  expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('paid twice')])
 })
 
 test('keeps a closed order closed after its running debit has failed', async () => {
@@ -129,17 +132,16 @@ test('keeps a closed order closed after its running debit has failed', async () 
 
   shop.stripe.settle(intent, 'failed')
   await shop.runCron()
-  expect([await shop.checkout(), shop.shop.failed]).toEqual([
-    { status: 'refused', code: 'canceled' },
-    [`${ID}: canceled`],
-  ])
+  expect(await shop.checkout()).toEqual({ status: 'refused', code: 'canceled' })
+  expect(shop.shop.failed).toEqual([`${ID}: canceled`])
 })
 
 test('charges nothing beside one that Stripe does not know, and says why', async () => {
   const shop = new HostedShop()
   await shop.open()
   shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent: 'pi_elsewhere' })
-  expect([await postCharge(shop.shop, VISA), shop.stripe.ledger.charges]).toEqual(['not-possible', []])
+  expect(await postCharge(shop.shop, VISA)).toBe('not-possible')
+  expect(shop.stripe.ledger.charges).toEqual([])
   expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('does not know pi_elsewhere')])
 })
 
@@ -170,10 +172,8 @@ test('says no "no" about one in 3-D Secure that Stripe will not cancel', async (
   await shop.step(postToStripe(shop.stripe, `payment_intents/${intent}/confirm`, confirm))
   shop.stripe.faults.add(stripeError(400, {}, { kind: 'cancel' }))
   shop.shop.orders.set(ID, { ...chairs, customer: 'cus_1', intent })
-  expect([await postCharge(shop.shop, VISA), await shop.checkout({ intent })]).toEqual([
-    'requires_action',
-    { status: 'checking' },
-  ])
+  expect(await postCharge(shop.shop, VISA)).toBe('requires_action')
+  expect(await shop.checkout({ intent })).toEqual({ status: 'checking' })
 })
 
 test('finds its money after a person has given up on it, when it is named again', async () => {
@@ -218,7 +218,8 @@ test.each([true, false])('a new order with an unpaid one needs no search (checko
   const shop = new HostedShop({}, { checkout })
   shop.replaceJournal(createJournal(40 * DAY_MS))
   shop.shop.orders.set(ID, { ...chairs, createdAt: new Date(), intent: await createOldIntent(shop) })
-  expect([await getState(shop.shop), await postCharge(shop.shop, VISA)]).toEqual(['not-paid', 'succeeded'])
+  expect(await getState(shop.shop)).toBe('not-paid')
+  expect(await postCharge(shop.shop, VISA)).toBe('succeeded')
   expect(countRequests(shop.shop, 'search')).toBe(0)
 })
 

@@ -40,8 +40,6 @@ test('a refund that has failed does not count', async () => {
 test('refunds nothing while the refunds cannot be read', async () => {
   const { stripe, payments } = await payTwice()
   stripe.faults.add(loseRequest({ kind: 'list-refunds' }))
-  expect([await settled(payments.refund(ID, { id: 'all' })), stripe.ledger.refunds]).toEqual([
-    { status: 'checking' },
-    [],
-  ])
+  expect(await settled(payments.refund(ID, { id: 'all' }))).toEqual({ status: 'checking' })
+  expect(stripe.ledger.refunds).toEqual([])
 })

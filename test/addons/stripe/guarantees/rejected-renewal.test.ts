@@ -45,7 +45,9 @@ async function setUp(fault = rejectParam('customer'), method = VISA) {
     expect(new Set(creates.map(({ key, body }) => `${key} ${body}`)).size).toBe(keys.size)
   }
   const expectPaidOnce = (): void => {
-    expect([shop.stripe.ledger.charges.length, shop.told, shop.failed]).toEqual([1, [ID], []])
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    expect(shop.told).toEqual([ID])
+    expect(shop.failed).toEqual([])
     expectOneBodyForEachKey()
   }
 

@@ -54,7 +54,9 @@ describe.each(ALL_RELEASES)('what the release %s has stored', (version) => {
       expect(await runJob(shop, saveCard(shop, VISA), openRelease(version, shop))).toMatchObject({ status: 'checking' })
       shop.stripe.faults.clear()
       await runCron(shop)
-      expect([shop.stripe.ledger.charges.length, shop.told, shop.failed]).toEqual([1, [ID], []])
+      expect(shop.stripe.ledger.charges).toHaveLength(1)
+      expect(shop.told).toEqual([ID])
+      expect(shop.failed).toEqual([])
     },
   )
 
@@ -64,7 +66,8 @@ describe.each(ALL_RELEASES)('what the release %s has stored', (version) => {
       status: 'declined',
     })
     await runCron(shop)
-    expect([shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm').length, shop.failed]).toEqual([1, []])
+    expect(shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm')).toHaveLength(1)
+    expect(shop.failed).toEqual([])
   })
 })
 
