@@ -37,44 +37,64 @@ const POLLING = { retries: Infinity, minTimeout: 50, maxTimeout: 250 }
  */
 export async function holdCredits(
   payer: Payer,
-  { inputTokens, limit, thinking, description, signal }: PlannedCall,
+  call: PlannedCall,
 ): Promise<{ hold: Hold; maxOutputTokens: number | undefined }> {
-  const { credits, account, price, minOutputTokens } = payer
-  const least = Math.min(minOutputTokens, limit ?? Infinity)
-  const most = limit ?? Math.max(least, DEFAULT_OUTPUT_TOKENS + thinking.withinLimit)
-  const priceHold = (tokens: number): number =>
-    priceTokens(price, { input: inputTokens, output: tokens + thinking.aboveLimit })
-  const longAnswerCost = priceTokens(price, { input: inputTokens, output: LONG_ANSWER_TOKENS })
-  const canSendUnchanged = (available: number): boolean =>
-    price.output === 0 || (available >= priceHold(most) && (limit !== undefined || available >= longAnswerCost))
-  const fitOutput = (available: number): number => {
-    if (canSendUnchanged(available)) return most
-    // Leave half to a parallel call, such as a chat's title or a tool's own call.
-    const affordable = Math.floor((available - priceHold(0)) / 2 / price.output)
-    return Math.max(least, Math.min(most, affordable))
-  }
+  const { credits, account } = payer
+  const { limit, description, signal } = call
+  const { minCredits, priceHold, canSendUnchanged, fitOutput } = priceCall(payer, call)
 
   // Random, because the provider also bills a repeated step or a regenerated answer.
   const holdOptions = { operationId: `ai:${crypto.randomUUID()}`, description, timeoutMs: HOLD_TIMEOUT_MS }
-  const required = priceHold(least)
   const untilMs = performance.now() + MAX_WAIT_MS
   let tokens = limit ?? fitOutput((await credits.balance(account)).available)
+
   for (;;) {
-    const hold = await credits.hold(account, priceHold(tokens), holdOptions)
+    const cost = priceHold(tokens)
+    const hold = await credits.hold(account, cost, holdOptions)
+
     if (hold.status === 'held') {
       // Decide by the hold's balance, because concurrent calls have all read the same one before.
-      const isUnlimited = limit === undefined && canSendUnchanged(hold.balance + priceHold(tokens))
+      const isUnlimited = limit === undefined && canSendUnchanged(hold.balance + cost)
       return { hold, maxOutputTokens: isUnlimited ? undefined : tokens }
     }
     if (hold.status !== 'insufficient') throw new Error(`The ledger says that a new operation is ${hold.status}.`)
-    let available = hold.balance
-    if (available < required) {
-      const leftMs = untilMs - performance.now()
-      if (leftMs <= 0) throw new InsufficientCreditsError(available, required)
-      available = await waitForCredits(payer, required, leftMs, signal)
-    }
+
+    // Try again with a shorter answer. If even the shortest is too expensive, wait for other calls to end first.
+    const canPayShortest = hold.balance >= minCredits
+    const leftMs = untilMs - performance.now()
+    if (!canPayShortest && leftMs <= 0) throw new InsufficientCreditsError(hold.balance, minCredits)
+
+    const available = canPayShortest ? hold.balance : await waitForCredits(payer, minCredits, leftMs, signal)
     tokens = fitOutput(available)
   }
+}
+
+/** Converts between credits and the output tokens of one call. */
+function priceCall({ price, minOutputTokens }: Payer, { inputTokens, limit, thinking }: PlannedCall) {
+  const minTokens = Math.min(minOutputTokens, limit ?? Infinity)
+  const maxTokens = limit ?? Math.max(minTokens, DEFAULT_OUTPUT_TOKENS + thinking.withinLimit)
+  const longAnswerCost = priceTokens(price, { input: inputTokens, output: LONG_ANSWER_TOKENS })
+
+  function priceHold(outputTokens: number): number {
+    return priceTokens(price, { input: inputTokens, output: outputTokens + thinking.aboveLimit })
+  }
+
+  /** Whether these credits pay for the call with its own limit, or for a long answer if it has none. */
+  function canSendUnchanged(available: number): boolean {
+    if (price.output === 0) return true
+    return available >= priceHold(maxTokens) && (limit !== undefined || available >= longAnswerCost)
+  }
+
+  /** How many output tokens to hold with these credits. */
+  function fitOutput(available: number): number {
+    if (canSendUnchanged(available)) return maxTokens
+
+    // Leave half to a parallel call, such as a chat's title or a tool's own call.
+    const affordable = Math.floor((available - priceHold(0)) / 2 / price.output)
+    return Math.max(minTokens, Math.min(maxTokens, affordable))
+  }
+
+  return { minCredits: priceHold(minTokens), priceHold, canSendUnchanged, fitOutput }
 }
 
 /**

@@ -285,23 +285,36 @@ export class Sessions {
   private follow(record: SessionRecord, intent: Intent): void {
     this.subscriptions.follow(intent)
 
+    const { status, payment_status } = record.session
+    const mayCompleteLate = record.ignoresExpiry || this.options.completesAfterExpiry
+    const canComplete = status === 'open' || (status === 'expired' && mayCompleteLate)
+    const awaitsDelayedPayment = status === 'complete' && payment_status === 'unpaid' && !record.hasFailed
+
+    if (canComplete) this.completeOrExpire(record, intent)
+    else if (awaitsDelayedPayment) this.settleDelayedPayment(record, intent)
+  }
+
+  private completeOrExpire(record: SessionRecord, intent: Intent): void {
     const { status, next_action } = intent
     const { session } = record
-    const mayCompleteLate = record.ignoresExpiry || this.options.completesAfterExpiry
-    if (session.status === 'open' || (session.status === 'expired' && mayCompleteLate)) {
-      const isPending =
-        status === 'requires_capture' ||
-        (status === 'processing' && !record.isSlow) ||
-        PAYS_LATER.test(String(next_action?.['type']))
-      if (status === 'succeeded') this.complete(record, 'paid', intent)
-      else if (isPending) this.complete(record, 'unpaid', intent)
-      // The intent was declined too often, so nothing can pay the session any more.
-      else if (status === 'canceled' && session.status === 'open' && session.amount_total > 0) this.markExpired(record)
-    } else if (session.status === 'complete' && session.payment_status === 'unpaid' && !record.hasFailed) {
-      // https://docs.stripe.com/checkout/fulfillment
-      if (status === 'succeeded') this.update(record, { payment_status: 'paid' }, 'async_payment_succeeded')
-      if (status !== 'requires_payment_method' && status !== 'canceled') return
 
+    const isPending =
+      status === 'requires_capture' ||
+      (status === 'processing' && !record.isSlow) ||
+      PAYS_LATER.test(String(next_action?.['type']))
+    // The intent was declined too often, so nothing can pay the session any more.
+    const isUnpayable = status === 'canceled' && session.status === 'open' && session.amount_total > 0
+
+    if (status === 'succeeded') this.complete(record, 'paid', intent)
+    else if (isPending) this.complete(record, 'unpaid', intent)
+    else if (isUnpayable) this.markExpired(record)
+  }
+
+  /** @see https://docs.stripe.com/checkout/fulfillment */
+  private settleDelayedPayment(record: SessionRecord, { status }: Intent): void {
+    if (status === 'succeeded') {
+      this.update(record, { payment_status: 'paid' }, 'async_payment_succeeded')
+    } else if (status === 'requires_payment_method' || status === 'canceled') {
       record.hasFailed = true
       if (this.options.statusAfterAsyncFailure === 'canceled') this.cancelIntent(record)
       this.update(record, {}, 'async_payment_failed')

@@ -349,18 +349,30 @@ export class Subscriptions {
       this.closeInvoice(invoice.id, 'paid')
       for (const paid of listPayments(record)) this.payments.publish('invoice_payment.paid', owner.account, paid)
       if (owner.subscription.status === 'past_due') this.update(owner, { status: 'active' }, 'updated')
-    } else if (status === 'requires_payment_method' || status === 'canceled') {
-      this.payments.publish('invoice.payment_failed', owner.account, invoice)
-
-      const isFirst = invoice.billing_reason === 'subscription_create'
-      const next = isFirst ? (this.options.afterFailedFirstDebit ?? 'active') : 'past_due'
-      const chosen = isFirst ? this.options.invoiceAfterFailedFirstDebit : undefined
-      if (chosen ? chosen === 'void' : next !== 'past_due') this.closeInvoice(invoice.id, 'void')
-
-      if (next === 'active' || owner.subscription.status === 'canceled') return
-      if (next === 'canceled') this.cancel(owner.subscription.id)
-      else this.update(owner, { status: next }, 'updated')
+      return
     }
+
+    const hasFailed = status === 'requires_payment_method' || status === 'canceled'
+    if (!hasFailed) return
+
+    this.payments.publish('invoice.payment_failed', owner.account, invoice)
+
+    const { nextStatus, voidsInvoice } = this.decideAfterFailure(record)
+    if (voidsInvoice) this.closeInvoice(invoice.id, 'void')
+
+    if (nextStatus === 'active' || owner.subscription.status === 'canceled') return
+    if (nextStatus === 'canceled') this.cancel(owner.subscription.id)
+    else this.update(owner, { status: nextStatus }, 'updated')
+  }
+
+  /** A failed renewal makes the subscription `past_due`. For a failed first payment, the fake's options decide. */
+  private decideAfterFailure({ invoice }: InvoiceRecord) {
+    if (invoice.billing_reason !== 'subscription_create')
+      return { nextStatus: 'past_due', voidsInvoice: false } as const
+
+    const nextStatus = this.options.afterFailedFirstDebit ?? 'active'
+    const invoiceStatus = this.options.invoiceAfterFailedFirstDebit ?? (nextStatus === 'past_due' ? 'open' : 'void')
+    return { nextStatus, voidsInvoice: invoiceStatus === 'void' }
   }
 
   /**
