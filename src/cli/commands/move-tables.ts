@@ -48,28 +48,53 @@ export function addMoveTablesCommand(program: Command, setExitCode: SetExitCode)
 async function moveTables(flags: Flags): Promise<ExitCode> {
   const { schema: from = 'public', to, prefix = 'billonce_', stopped } = flags
   const out = createOutput(flags.json === true)
+
   const { address } = readJournalPlace(flags.journal)
   if (address === undefined)
     throw usageError('move-tables needs a PostgreSQL database. Pass its URL with --journal or BILLONCE_JOURNAL.')
+
   // This throws for a name that is unsafe in SQL.
   for (const schema of [from, to]) postgresJournalSql({ schema, prefix })
   if (from === to) throw usageError('--to must name another schema than --schema.')
 
-  const move = { from, to, prefix }
-  const { pool, label, isSafe, timeoutMs, end } = await openPool(address, flags.wait, '')
+  const tables = await runTransaction(address, { from, to, prefix }, flags)
+  const wasAlreadyMoved = tables.length === 0
+  const changed = stopped === true && !wasAlreadyMoved
+
+  if (out.json) await out.printJson({ from, to, tables, changed })
+  else if (wasAlreadyMoved) await out.print(`The tables are already in the schema ${to}. Nothing was changed.`)
+  else await out.print(`${changed ? 'Moved' : 'This moves'} ${tables.join(', ')} from the schema ${from} to ${to}.`)
+
+  const isDone = changed || wasAlreadyMoved
+  const setOption = `schema: '${to}' to postgresJournal, createInbox and createCredits`
+  const nextStep = isDone
+    ? `Pass ${setOption} before you start your processes.`
+    : `Nothing was changed yet. ${STOP_FIRST} Then run this command with --stopped, and pass ${setOption}.`
+  out.note(wrapText(nextStep, out.textWidth))
+
+  return isDone ? EXIT.ok : EXIT.attention
+}
+
+/** Returns the tables that it finds in the old schema. With `--stopped`, it also moves them. */
+async function runTransaction(address: string, move: Move, { stopped, wait }: Flags): Promise<string[]> {
+  const { pool, label, isSafe, timeoutMs, end } = await openPool(address, wait, '')
   let client: PoolClient | undefined
-  let tables: readonly string[]
+
   try {
     client = (await pool.connect()).on('error', () => {})
     await client.query(`BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL lock_timeout = ${timeoutMs}`)
     // If this machine vanishes, the tables must not stay locked for hours. This limits only the time between statements.
     await client.query(`SELECT set_config('idle_in_transaction_session_timeout', '70s', true)
       WHERE current_setting('idle_in_transaction_session_timeout') = '0'`)
-    tables = await listTablesToMove(client, move, label)
+
+    const tables = await listTablesToMove(client, move, label)
     if (stopped && tables.length > 0) await moveToSchema(client, move, tables)
+
     await client.query('COMMIT')
+    return tables
   } catch (error) {
     if (error instanceof CliError) throw error
+
     const why = error instanceof Error && isSafe(error.message) ? ` (${error.message})` : ''
     throw journalError(
       `The tables in ${label} could not be moved${why}. Check that every process is stopped, and that the role owns the tables and may create a schema. Then run this command again.`,
@@ -78,19 +103,6 @@ async function moveTables(flags: Flags): Promise<ExitCode> {
     client?.release(true)
     await end()
   }
-
-  const changed = stopped === true && tables.length > 0
-  if (out.json) await out.printJson({ from, to, tables, changed })
-  else if (tables.length === 0) await out.print(`The tables are already in the schema ${to}. Nothing was changed.`)
-  else await out.print(`${changed ? 'Moved' : 'This moves'} ${tables.join(', ')} from the schema ${from} to ${to}.`)
-  const setOption = `schema: '${to}' to postgresJournal, createInbox and createCredits`
-  if (stopped || tables.length === 0) {
-    out.note(wrapText(`Pass ${setOption} before you start your processes.`, out.textWidth))
-    return EXIT.ok
-  }
-  const next = `Nothing was changed yet. ${STOP_FIRST} Then run this command with --stopped, and pass ${setOption}.`
-  out.note(wrapText(next, out.textWidth))
-  return EXIT.attention
 }
 
 /** @returns no tables if they have all been moved */
