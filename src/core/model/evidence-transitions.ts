@@ -17,63 +17,71 @@ export function applyEvidenceEvent(
   take: 'applied' | 'not-applied' | 'miss',
   nowMs: number,
 ): JournalEntry {
-  // Webhooks are delivered at least once. A duplicate must neither undo a manual decision nor be recorded twice.
   const record = toEvidenceRecord(evidence)
-  const isKnown = (earlier: EvidenceRecord): boolean =>
-    earlier.found === record.found && earlier.receiptId === record.receiptId
-  const decisionIndex = entry.evidence.findLastIndex((earlier) => earlier.source === 'decision')
-  const wasKnownBeforeDecision = entry.evidence.slice(0, Math.max(0, decisionIndex)).some(isKnown)
-  const isOverruled = record.source !== 'decision' && take !== 'miss' && wasKnownBeforeDecision
+  const last = entry.evidence.at(-1)
+  const isDecision = evidence.source === 'decision'
+
+  // Webhooks are delivered at least once. A duplicate must neither undo a manual decision nor be recorded twice.
+  const isOverruled = !isDecision && take !== 'miss' && wasKnownBeforeDecision(entry, record)
   if (isOverruled) return entry
 
-  const last = entry.evidence.at(-1)
-  const isRepeat =
-    record.found !== 'nothing' && record.source !== 'decision' && last?.source === record.source && isKnown(last)
-  const records = isRepeat ? entry.evidence : trimEvidence([...entry.evidence, record])
-  if (isRepeat && isFinal(entry)) return entry
+  const repeatsLast = last?.source === record.source && isSameFinding(last, record)
+  const isDuplicate = repeatsLast && !isDecision && record.found !== 'nothing'
+  if (isDuplicate && isFinal(entry)) return entry
 
-  const noted = { ...entry, evidence: records, misses: take === 'miss' ? entry.misses + 1 : entry.misses }
-  if (take === 'miss') return noted
+  const noted = { ...entry, evidence: isDuplicate ? entry.evidence : trimEvidence([...entry.evidence, record]) }
+  if (take === 'miss') return { ...noted, misses: entry.misses + 1 }
 
-  // Evidence must not silently replace a final result, and only a person's decision clears a contradiction.
+  // Only a person's decision clears a contradiction.
   const reported = toReportedResult(evidence)
-  const isPaidLater = reported.receipt !== null && mayBePaidLater(entry)
-  const isContradicted = entry.contradiction
-    ? evidence.source !== 'decision'
-    : isFinal(entry) && !isPaidLater && !isSameResult(entry, reported)
-  if (isContradicted) return addContradiction(noted, null, reported, nowMs)
+  if (entry.contradiction && !isDecision) return addContradiction(noted, null, reported, nowMs)
 
-  // The money is still owed after "not applied", so raise an alert. Only a webhook handler is trusted to act on a failed
-  // payment by itself, and a customer whose payment at the checkout has failed owes nothing.
+  // The money is still owed after "not applied", so that raises an alert. Only a webhook handler is trusted to act on a
+  // failed payment by itself, and a customer whose payment at the checkout has failed owes nothing.
   const isHandled = (evidence.source === 'webhook' && entry.kind !== 'usage') || isCheckoutTry(entry)
-  const confirmsFinalState = isFinal(entry) && !isPaidLater && !entry.contradiction
-  if (confirmsFinalState) {
+
+  // Evidence must not silently replace a final result. It can only contradict or confirm it.
+  const isPaidLater = reported.receipt !== null && mayBePaidLater(entry)
+  const keepsResult = isFinal(entry) && !isPaidLater && !entry.contradiction
+  if (keepsResult) {
+    if (!isSameResult(entry, reported)) return addContradiction(noted, null, reported, nowMs)
+
     // A look-up may find the failure seconds before its webhook comes, and the alert must not depend on which is first.
-    const isAfterLookUp = isHandled && last?.source === 'look-up'
-    return confirmRejection(isAfterLookUp ? withoutUnseen(noted) : noted, reported)
+    const endsAlert = isHandled && last?.source === 'look-up'
+    return confirmRejection(endsAlert ? withoutUnseen(noted) : noted, reported)
   }
 
-  const base = { ...getEntryBase(noted), contradiction: null }
-  let rejectedBase: EntryBase = base
-  // An entry that was rejected already keeps its `unseen` flag as it is, or one failure would raise a second alert.
-  if (entry.state !== 'rejected') rejectedBase = isHandled ? withoutUnseen(base) : withUnseen(base)
-  if (entry.state === 'accepted')
-    rejectedBase = { ...rejectedBase, notes: { ...rejectedBase.notes, failedId: entry.receipt.id } }
+  if (!reported.receipt) return toRejected(noted, reported.rejection, isHandled, nowMs)
 
-  const next: JournalEntry = reported.receipt
-    ? { ...withoutUnseen(base), state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
-    : { ...rejectedBase, state: 'rejected', rejection: reported.rejection, settledAtMs: nowMs }
+  const base = withoutUnseen({ ...getEntryBase(noted), contradiction: null })
+  const succeeded: JournalEntry = { ...base, state: 'succeeded', receipt: reported.receipt, settledAtMs: nowMs }
 
   // Two different receipts may mean a double charge, which needs a manual decision.
   const stored = getStoredReceipt(entry)
-  const isSecondEffect =
-    evidence.source !== 'decision' &&
-    stored !== null &&
-    reported.receipt !== null &&
-    isDifferentEffect(entry, stored, reported.receipt)
-  return isSecondEffect
-    ? addContradiction(next, null, { word: 'accepted', receipt: stored, rejection: null }, nowMs)
-    : next
+  const isSecondEffect = !isDecision && stored !== null && isDifferentEffect(entry, stored, reported.receipt)
+  if (!isSecondEffect) return succeeded
+
+  return addContradiction(succeeded, null, { word: 'accepted', receipt: stored, rejection: null }, nowMs)
+}
+
+function isSameFinding(one: EvidenceRecord, other: EvidenceRecord): boolean {
+  return one.found === other.found && one.receiptId === other.receiptId
+}
+
+function wasKnownBeforeDecision({ evidence }: JournalEntry, record: EvidenceRecord): boolean {
+  const decisionIndex = evidence.findLastIndex(({ source }) => source === 'decision')
+  return evidence.some((earlier, index) => index < decisionIndex && isSameFinding(earlier, record))
+}
+
+/** Rejects the entry. Unless the failure is handled, the `unseen` flag raises an alert. */
+function toRejected(entry: JournalEntry, rejection: Rejection, isHandled: boolean, nowMs: number): JournalEntry {
+  let base: EntryBase = { ...getEntryBase(entry), contradiction: null }
+
+  // An entry that was rejected already keeps its `unseen` flag as it is, or one failure would raise a second alert.
+  if (entry.state !== 'rejected') base = isHandled ? withoutUnseen(base) : withUnseen(base)
+  if (entry.state === 'accepted') base = { ...base, notes: { ...base.notes, failedId: entry.receipt.id } }
+
+  return { ...base, state: 'rejected', rejection, settledAtMs: nowMs }
 }
 
 /**
