@@ -94,7 +94,8 @@ test('a restored backup sends nothing until it is confirmed, and then only open 
   }
   const listed = await billonce(['confirm-backup', '-j', copy, '--json'])
   const open = jsonLines(listed.stdout)
-  expect([listed.code, ...open.map((row) => row['kind'])]).toEqual([1, 'charge', 'usage'])
+  expect(listed.code).toBe(1)
+  expect(open.map((row) => row['kind'])).toEqual(['charge', 'usage'])
   const found = ['--applied', '--receipt', '{"id":"use_1"}', '--by', 'Ada', '--why', 'in the dashboard']
   expect(await billonce(['evidence', String(open[1]?.['key']), ...found, '-j', copy])).toMatchObject({ code: 0 })
   await expect(after.resume()).rejects.toMatchObject(refusal)

@@ -71,10 +71,8 @@ test.each([[['list', '--state', 'unknown']], [['alerts']]])(
   async (source) => {
     const { stdout: input } = await run([...source, '--json'])
     const { code, stdout } = await run(['evidence', '-', ...notApplied, '--json'], input)
-    expect([code, jsonLines(stdout)]).toMatchObject([
-      0,
-      Array.from({ length: 3 }, () => ({ state: 'rejected', changed: true })),
-    ])
+    expect(code).toBe(0)
+    expect(jsonLines(stdout)).toMatchObject(Array.from({ length: 3 }, () => ({ state: 'rejected', changed: true })))
     expect(await run(['evidence', '-', ...notApplied], input)).toMatchObject({ code: 0 })
   },
 )
@@ -130,7 +128,9 @@ test.each([
   ['[\n"$1",\n"$2"\n]', 'Line 1 of stdin starts a JSON array'],
 ])('names the malformed line of %j before it records anything', async (input, cause) => {
   const { code, stderr } = await run(['evidence', '-', ...notApplied], withKeys(input))
-  expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
+  expect(code).toBe(2)
+  expect(stderr).toContain(cause)
+  expect(await listStates()).toEqual(UNCHANGED)
 })
 
 test.each([
@@ -141,7 +141,9 @@ test.each([
   const chunks = Array<Buffer>(maxMiB + 50).fill(Buffer.alloc(2 ** 20, 'x'))
   const stdin = Readable.from(chunks)
   const { code, stderr } = await run(args, stdin)
-  expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(`than ${maxMiB} MiB`), UNCHANGED])
+  expect(code).toBe(2)
+  expect(stderr).toContain(`than ${maxMiB} MiB`)
+  expect(await listStates()).toEqual(UNCHANGED)
   expect(stdin.readableEnded).toBe(false)
 })
 
@@ -151,7 +153,9 @@ test.each([
   ['Line 2 of stdin is longer than 8 MiB', 'x', 8 * 2 ** 20],
 ])('records nothing of a list that is too large: %s', { tags: 'full' }, async (cause, filler, count) => {
   const { code, stderr } = await run(['evidence', '-', ...notApplied], `job-1\n${filler.repeat(count)}job-2`)
-  expect([code, stderr, await listStates()]).toEqual([2, expect.stringContaining(cause), UNCHANGED])
+  expect(code).toBe(2)
+  expect(stderr).toContain(cause)
+  expect(await listStates()).toEqual(UNCHANGED)
 })
 
 test('reads the last of 1,100,000 lines', { tags: 'full' }, async () => {

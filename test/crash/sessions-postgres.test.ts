@@ -50,7 +50,8 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
         }
       }),
     )
-    expect([provider.posts.length, await listAlerts()]).toEqual([2 * ORDERS.length, []])
+    expect(provider.posts).toHaveLength(2 * ORDERS.length)
+    expect(await listAlerts()).toEqual([])
   })
 
   test('a cart that changes during the clicks gets one session for each price', { tags: 'full' }, async () => {

@@ -135,7 +135,12 @@ export function testPrunedSessions(open: () => ReturnType<typeof openShop>): voi
       expect(await server[ask]()).toMatch(/succeeded$/)
       expect(await server.sendWebhook()).toBe('succeeded')
       expect(await server.click('click-2')).toBe('200 succeeded')
-      expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[provider.latest.id], 1, []])
+
+      const alerts = await listAlerts()
+
+      expect(parcels).toEqual([provider.latest.id])
+      expect(provider.posts).toHaveLength(1)
+      expect(alerts).toEqual([])
     },
   )
 
@@ -146,10 +151,12 @@ export function testPrunedSessions(open: () => ReturnType<typeof openShop>): voi
     expect(await server.sendWebhook()).toBe('unknown')
     expect(await server.sendWebhook()).toBe('unknown')
     expect(await server.find()).toMatch(/checking$/)
-    expect([parcels, await listStored(), await listAlerts()]).toEqual([
-      [],
-      [`unknown ${provider.latest.id}`],
-      ['unknown'],
-    ])
+
+    const stored = await listStored()
+    const alerts = await listAlerts()
+
+    expect(parcels).toEqual([])
+    expect(stored).toEqual([`unknown ${provider.latest.id}`])
+    expect(alerts).toEqual(['unknown'])
   })
 }

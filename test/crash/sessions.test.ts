@@ -39,7 +39,12 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
         provider.pay()
         expect(await server.sendWebhook()).toBe('succeeded')
         expect(await server.click('click-1')).toBe('200 succeeded')
-        expect([parcels, [...handedOut], await listStored()]).toEqual([[id], [id], [...lost, `succeeded ${id}`]])
+
+        const stored = await listStored()
+
+        expect(parcels).toEqual([id])
+        expect([...handedOut]).toEqual([id])
+        expect(stored).toEqual([...lost, `succeeded ${id}`])
       }
       return { server, listStored, finish }
     }
@@ -77,7 +82,10 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
           await expect(doomed.sendWebhook()).rejects.toThrow('fetch failed')
           provider.onGet = undefined
         }
-        expect([parcels, await listStored()]).toEqual([[], [`accepted ${id}`]])
+        const stored = await listStored()
+
+        expect(parcels).toEqual([])
+        expect(stored).toEqual([`accepted ${id}`])
 
         const server = await start({ callsStart: finder === 'start()' })
         if (finder === 'the return page') expect(await server.find()).toBe('200 succeeded')
@@ -85,7 +93,12 @@ describe.each(['razorpay', 'mollie'] as const)('%s', (name) => {
         await expect.poll(() => parcels, SOON).toEqual([id])
         expect(await server.click('click-2')).toBe('200 succeeded')
         expect(await server.sendWebhook()).toBe('succeeded')
-        expect([parcels, provider.posts.length, await listAlerts()]).toEqual([[id], 1, []])
+
+        const alerts = await listAlerts()
+
+        expect(parcels).toEqual([id])
+        expect(provider.posts).toHaveLength(1)
+        expect(alerts).toEqual([])
       })
     },
   )

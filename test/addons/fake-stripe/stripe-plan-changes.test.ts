@@ -169,7 +169,8 @@ test('adds and removes an item, and prorates only that one', async () => {
 test('adds a one-time price and a coupon to the next invoice, and discounts no proration', async () => {
   const { fake, id, change } = await setUp()
   await change({ price: 'pro' }, { add_invoice_items: [{ price: 'setup' }], discounts: [{ coupon: 'HALF' }] })
-  expect([fake.renew(id).total, fake.renew(id).total]).toEqual([2100 + (6200 + 500) / 2, 6200])
+  expect(fake.renew(id).total).toBe(2100 + (6200 + 500) / 2)
+  expect(fake.renew(id).total).toBe(6200)
 })
 
 test.each<[Stripe.SubscriptionUpdateParams, Stripe.SubscriptionUpdateParams, boolean]>([

@@ -285,7 +285,8 @@ test('completes a total of 0 without an intent, also after a decline', async () 
   const { session } = fake.paySession(id, 'pm_card_visa', { promotionCode: 'FREE' })
   expect(session).toMatchObject({ payment_status: 'no_payment_required', amount_total: 0, payment_intent: null })
   expect(session.customer).toMatch(/^cus_/)
-  expect([fake.ledger.charges, listEvents()]).toEqual([[], ['completed']])
+  expect(fake.ledger.charges).toEqual([])
+  expect(listEvents()).toEqual(['completed'])
 })
 
 describe('the hosted page', () => {

@@ -295,8 +295,10 @@ test.for([
   const { fetch } = setUp([], { api: acme, fetch: beneath })
   const put = (query: string) => fetch(`https://acme.test/void?${query}`, { method: 'PUT', headers: { 'x-key': key } })
 
-  for (const reply of [await put('a=1'), await put('a=1')])
-    expect([reply.status, await reply.text()]).toEqual([code, body])
+  for (const reply of [await put('a=1'), await put('a=1')]) {
+    expect(reply.status).toBe(code)
+    expect(await reply.text()).toEqual(body)
+  }
   await expect(put('a=2')).rejects.toMatchObject({ name: 'SdkCallError', kind: 'conflict' })
   expect(
     seen.map(({ method, url, headers }) => [method, url, headers.get('x-key'), headers.get('content-type')]),

@@ -707,9 +707,8 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       const price_data = { ...priceData, product_data: { ...priceData.product_data, ...taxCode } }
       const params = { line_items: [{ price_data, quantity: 1 }] }
       const { status } = await payments.checkout('order-1', { customer, stripe: params })
-      expect([status, errors]).toEqual(
-        status === 'refused' ? [status, [expect.stringContaining('Managed Payments')]] : ['requires-action', []],
-      )
+      expect(['refused', 'requires-action']).toContain(status)
+      expect(errors).toEqual(status === 'refused' ? [expect.stringContaining('Managed Payments')] : [])
 
       note(errors[0]?.replace(/.*?(?=Stripe rejected)/, '') ?? 'opened')
       const optedOut = await payments.checkout('order-1', { customer, stripe: { ...params, ...NOT_MANAGED } })

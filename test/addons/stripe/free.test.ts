@@ -53,7 +53,8 @@ test.each([
   const shop = openShop()
   shop.orders.set('order-991', asked)
   expect(await settled(shop.newPage().charge(shown, order))).toMatchObject({ rejection: { code: 'price-changed' } })
-  expect([...shop.told, ...shop.stripe.ledger.charges]).toEqual([])
+  expect(shop.told).toEqual([])
+  expect(shop.stripe.ledger.charges).toEqual([])
 })
 
 test.each([false, true])(

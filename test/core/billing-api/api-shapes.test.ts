@@ -192,8 +192,11 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
         const { status } = await call(billing)
         server.refusal = undefined
         const next = await call(billing, 2).catch(() => undefined)
-        const expected = refusal[0] === 409 ? ['unknown', undefined, 0] : ['rejected', 'succeeded', 1]
-        expect([status, next?.status, server.effects]).toEqual(expected)
+
+        const staysUnknown = refusal[0] === 409
+        expect(status).toBe(staysUnknown ? 'unknown' : 'rejected')
+        expect(next?.status).toBe(staysUnknown ? undefined : 'succeeded')
+        expect(server.effects).toBe(staysUnknown ? 0 : 1)
       })
     },
   )

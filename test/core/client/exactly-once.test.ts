@@ -230,7 +230,10 @@ async function endsWell(fakeApi: Receiver, plan: Plan, billing: BillingClient, o
   const effects = effectsOf(fakeApi, operation)
   const isDeclined = plan.isDeclined[operation] === true
   if (outcome.status === 'canceled' || outcome.status === 'rejected') expect(effects).toBe(0)
-  else expect([outcome.status, effects]).toEqual(['succeeded', 1])
+  else {
+    expect(outcome.status).toBe('succeeded')
+    expect(effects).toBe(1)
+  }
   if (isDeclined) expect(effects).toBe(0)
 }
 

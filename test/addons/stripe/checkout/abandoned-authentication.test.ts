@@ -43,7 +43,11 @@ describe.each<[string, CheckoutParams['stripe'], StripeOptions]>([
     shop.pay(await shop.open(otherCart))
     await shop.runCron()
     shop.expectPaidOnce(5000)
-    expect([shop.shop.errors, await findAlerts(shop.journal)]).toEqual([[], []])
+
+    const alerts = await findAlerts(shop.journal)
+
+    expect(shop.shop.errors).toEqual([])
+    expect(alerts).toEqual([])
   })
 
   test('counts the hour from an early expiry, also in another process', async () => {

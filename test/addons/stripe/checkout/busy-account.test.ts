@@ -147,7 +147,7 @@ describe.each(CARTS_OF_RUN)('$buyer with $cart, in a rush', ({ customer, first, 
     // The other requests create the new session, and expire the old one if its time is not up.
     for (let failing = 1; failing <= requests - (afterMs > DAY_MS ? 1 : 2); failing += 1) {
       const [status, retried] = await run(failing)
-      expect([failing, status]).toEqual([failing, 'requires-action'])
+      expect(status, `request ${failing} fails`).toBe('requires-action')
       expect(retried).toBeLessThanOrEqual(requests + failing)
     }
   })
@@ -249,7 +249,11 @@ test('a call costs the same in a rush and in one that is ten times as large', as
     shop.stripe.addTraffic({ open: pages, paid: pages })
     return await count(shop, () => shop.payByCard(VISA))
   }
-  expect([await countIn(5), await countIn(50)]).toEqual(Array.from({ length: 2 }, () => ['succeeded', 8]))
+  for (const pages of [5, 50]) {
+    const [result, requests] = await countIn(pages)
+    expect(result, `${pages} pages`).toBe('succeeded')
+    expect(requests, `${pages} pages`).toBe(8)
+  }
 })
 
 test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
@@ -348,7 +352,8 @@ test('the webhook of a dispute reads no list, even if the session does not name 
 
   shop.stripe.dispute(shop.paid[0]?.id ?? '')
   await shop.deliver(shop.stripe.events.slice(-1), shop.boot({ onReversed: (id) => void disputed.push(id) }))
-  expect([disputed, countRequests(shop.shop, 'list-sessions')]).toEqual([[ID], 0])
+  expect(disputed).toEqual([ID])
+  expect(countRequests(shop.shop, 'list-sessions')).toBe(0)
 })
 
 test.each([1, Infinity])('%d 429s on the search never lead to a long list', { tags: 'full' }, async (times) => {

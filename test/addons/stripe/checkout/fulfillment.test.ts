@@ -148,7 +148,10 @@ describe.each(['requires_payment_method', 'canceled'] as const)(
       if (isSeen) expect(await shop.checkout()).toEqual({ status: 'processing' })
 
       await advanceTime(3 * DAY_MS)
-      if (isSeen) expect([await shop.find(), shop.paid]).toEqual(['processing', []])
+      if (isSeen) {
+        expect(await shop.find()).toBe('processing')
+        expect(shop.paid).toEqual([])
+      }
 
       shop.finish(old, 'failed')
       if (source === 'cron') await shop.runCron()

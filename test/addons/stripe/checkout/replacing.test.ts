@@ -113,7 +113,8 @@ describe.each(EXPIRE_SWITCHES.filter((one) => isFull || !one.linksIntentEarly))(
       expect(await shop.cancel()).toBe(isCanceled ? 'canceled' : 'processing')
       shop.finish(url, 'succeeded')
       await shop.runCron()
-      expect([shop.stripe.ledger.charges.length, shop.paid.length]).toEqual(isCanceled ? [0, 0] : [1, 1])
+      expect(shop.stripe.ledger.charges).toHaveLength(isCanceled ? 0 : 1)
+      expect(shop.paid).toHaveLength(isCanceled ? 0 : 1)
     })
 
     test('keeps the session after a declined card, and replaces it when the price changes', async () => {

@@ -149,7 +149,10 @@ describe('without transactions', () => {
       payments.charge(ID, { ...chairs, customer: 'cus_1', paymentMethod: saveCard(shop, VISA) }),
     )
     await settled(trigger())
-    await vi.waitFor(() => expect([results, shop.told]).toMatchObject([[{ status: 'paid' }], [ID]]))
+    await vi.waitFor(() => {
+      expect(results).toMatchObject([{ status: 'paid' }])
+      expect(shop.told).toEqual([ID])
+    })
   })
 
   test('checkout in onFailed gets checking beside onExpired, and onError says why', async () => {

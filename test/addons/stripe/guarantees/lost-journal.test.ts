@@ -272,7 +272,8 @@ test('runs onPaid once for an order paid twice, and reports the second payment t
 
   await settled(shop.payments.resume())
   expect(shop.stripe.ledger.charges).toHaveLength(2)
-  expect([shop.told, shop.errors.map(String)]).toEqual([[ID], [expect.stringContaining(debit)]])
+  expect(shop.told).toEqual([ID])
+  expect(shop.errors.map(String)).toEqual([expect.stringContaining(debit)])
 })
 
 describe('a malformed search response from Stripe', () => {
