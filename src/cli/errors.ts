@@ -72,11 +72,13 @@ export function toCliFailure(error: unknown): CliFailure | undefined {
   if (!(error instanceof Error) || !('code' in error) || typeof error.code !== 'string') return undefined
   const exitCode = EXIT_BY_CODE[error.code]
   if (exitCode === undefined) return undefined
+
   const details: Record<string, unknown> = {}
   for (const name of ['fault', 'reason', 'retryAfterMs', 'field', 'entry'] as const) {
     const value: unknown = (error as unknown as Record<string, unknown>)[name]
     if (value !== undefined) details[name] = value
   }
+
   const { retryAfterMs } = details
   const again = typeof retryAfterMs === 'number' ? ` Try again in ${formatDuration(retryAfterMs + 999)}.` : ''
   return { exitCode, code: error.code, message: `${error.message}${again}`, details }

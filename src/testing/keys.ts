@@ -82,6 +82,7 @@ export class Keys {
     const nowMs = clock.nowMs()
     const slot = JSON.stringify([account, key])
     const parameters = JSON.stringify([entry.method, entry.path, entry.body])
+
     const forgotten = fault('forget-keys')
     if (forgotten) {
       entry.faults.push(forgotten.name)
@@ -92,15 +93,18 @@ export class Keys {
     let record = key === undefined ? undefined : this.#records.get(slot)
     const working = record?.held === true || isSlow(record, nowMs)
     if (record && !working && nowMs - record.firstSeenAtMs >= keyRetentionMs) record = undefined
+
     if (record && record.parameters !== parameters) {
       entry.did = 'mismatch'
       return this.#replies.problem(422, 'idempotency_key_reused', 'This key was used with other parameters.')
     }
+
     if (record && working) {
       entry.did = 'busy'
       if (record.slow) record.slow.attemptsLeft -= 1
       return this.#replies.busy(record.slow?.retryAfterSeconds)
     }
+
     if (record?.recoveryPoint === 'finished' && record.reply) {
       entry.did = 'replayed'
       const { status, body, headers } = record.reply
@@ -120,6 +124,7 @@ export class Keys {
     const { entry, key } = write
     const generation = this.generation
     record.held = true
+
     const crashes = (point: RecoveryPoint): boolean => {
       const crash = fault('crash')
       if (crash?.at !== point) return false
@@ -129,6 +134,7 @@ export class Keys {
     }
 
     if (crashes('started')) return 'crashed'
+
     const slow = fault('delay')
     if (slow) entry.faults.push(slow.name)
     const workMs = slow?.ms ?? latencyMs
@@ -163,6 +169,7 @@ export class Keys {
       record.slow = { attemptsLeft: attempts - 1, untilAtMs: clock.nowMs() + ms, retryAfterSeconds }
       return this.#replies.busy(retryAfterSeconds)
     }
+
     record.recoveryPoint = 'finished'
     if (crashes('finished')) return 'crashed'
     // `#execute` has set `record.reply`, either in this request or in an earlier one that a crash interrupted.

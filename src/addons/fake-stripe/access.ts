@@ -52,10 +52,12 @@ export class Access {
       const message = key === '' ? 'You did not provide an API key.' : 'Invalid API Key provided.'
       throw new ApiError(401, { type: 'invalid_request_error', message })
     }
+
     const granted = this.options.restrictedKeys?.[key]
     if (!granted || !route) return granted
     const needed = `${route.resource}_${route.method === 'GET' ? 'read' : 'write'}`
     if (granted.includes(needed) || granted.includes(`${route.resource}_write`)) return granted
+
     // As at Stripe, only the message names the permission, and it quotes the end of the key.
     const shown = `${key.slice(0, 8)}********${key.slice(8).slice(-4)}`
     const message = `The provided key '${shown}' lacks the permission 'rak_${needed}', which this endpoint requires.`

@@ -34,10 +34,12 @@ function respond(payments: Authenticator, id: string, url: URL): Delivery {
       <a class="button primary" href="?says=yes">Yes, it is me</a> <a class="button" href="?says=no">No</a>`
     return renderPage(200, 'Your bank', content)
   }
+
   const { status } = payments.answerCheck(url.href, choice)
   const action = next_action?.[String(next_action['type'])] as { return_url?: string } | undefined
   if (action?.return_url === undefined)
     return renderPage(200, 'Your bank', html`<p>Thank you. You can close this page.</p>`)
+
   const returnUrl = new URL(action.return_url)
   returnUrl.searchParams.set('payment_intent', id)
   returnUrl.searchParams.set('redirect_status', status === 'requires_payment_method' ? 'failed' : status)

@@ -243,12 +243,14 @@ export class Payments {
     const record = this.getRecord(id, caller.account)
     const { payment } = record
     checkNotFromCheckout(record)
+
     const currency = checkCurrency(readString(params, 'currency') ?? payment.intent.currency)
     const amount = checkAmount(readInteger(params, 'amount') ?? payment.intent.amount, currency)
     const settings = withSettings({ ...payment.intent, amount, currency }, params)
     if (isSet(params, 'payment_method') || isSet(params, 'payment_method_data')) {
       checkAcceptsCard(payment, 'update', this.options.changesCardInAction)
     }
+
     const { status: _status, ...changes } = this.withCard(settings, params)
     record.changedAtMs = this.options.nowMs()
     return this.apply(id, change(payment, changes), caller)

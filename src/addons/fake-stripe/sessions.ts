@@ -136,9 +136,11 @@ export class Sessions {
     const terms = readSubscriptionTerms(params, listed, this.payments.nowS())
     const cart = { ...listed, recurringShare: terms?.recurringShare ?? 1 }
     const intentParams = readIntentParams(params)
+
     const id = this.payments.newId('cs_test')
     const pageUrl = `${origin}/c/pay/${id}`
     const session = buildSession(params, cart, { id, created: this.payments.nowS(), url: pageUrl })
+
     const buyer = session.customer ?? (terms ? this.payments.newId('cus') : null)
     const stored = (this.options.retrievesClientSecret ?? true) ? session : { ...session, client_secret: null }
     this.records.set(id, { account, pageUrl, intentParams, terms, buyer, card: {}, session: stored, cart })

@@ -261,8 +261,10 @@ export class Subscriptions {
     if ((subscription.cancel_at ?? Infinity) <= plan.period.end) {
       throw invalid(`The subscription ${id} is scheduled to end before its next period. Call cancelSubscription.`)
     }
+
     const lines = plan.startPeriod(plan.period.end)
     record.subscription = { ...subscription, items: this.embedItems(subscription, plan) }
+
     const invoice = this.createInvoice(record, 'subscription_cycle', lines)
     this.update(record, { status: status === 'trialing' ? 'active' : status }, 'updated')
     return invoice.status === 'open' ? this.payInvoice(invoice.id, card ?? record.card) : invoice

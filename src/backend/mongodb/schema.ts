@@ -35,11 +35,14 @@ export interface OpenCollection {
 export async function openCollection(collection: Collection): Promise<OpenCollection> {
   let header = await readHeader(collection)
   if (header) assertReadableFormat(header.format, FORMAT)
+
   const indexes = await collection.listIndexes()
   // Every index and query inherits the collection's collation, under which two different keys could be equal.
   if (indexes.some(({ name, collation }) => name === '_id_' && collation)) throwForeign('has a collation')
+
   const missing = INDEXES.filter(({ name }) => !indexes.some((index) => index.name === name))
   if (missing.length > 0) await collection.createIndexes(missing)
+
   if (!header) {
     // If another process is first, its header counts.
     await collection.insert({ _id: HEADER_ID, keys: [HEADER_ID], format: FORMAT, bornAtMs: Date.now() })

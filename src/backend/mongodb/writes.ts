@@ -83,6 +83,7 @@ export async function removeEntries(open: OpenCollection, entries: readonly Jour
 async function removeRows(open: OpenCollection, read: OperationDocument, entries: readonly Seen[]): Promise<boolean> {
   const { collection } = open
   const isKept = (row: Row): boolean => !entries.some((entry) => toKeyId(entry) === toKeyId(row))
+
   for (let document = read, tries = 1; tries <= MAX_TRIES; tries++) {
     const keys = listRows(document).filter(isKept).map(toKeyId)
     const newest = document.newest && isKept(document.newest) ? document.newest : null
@@ -92,6 +93,7 @@ async function removeRows(open: OpenCollection, read: OperationDocument, entries
           $set: { keys, newest, earlier: document.earlier.filter(isKept) },
         }))
     if (isApplied) return true
+
     const [current] = await findOperations(open, [{ _id: document._id }])
     const rows = current ? listRows(current) : []
     if (!current || !containsAll(rows, entries)) return isInDoubt && rows.every(isKept)

@@ -61,8 +61,10 @@ async function confirmBackup({ store, out, nowMs }: Session, flags: { checked?: 
     out.note(wrapText(next, out.textWidth))
     return EXIT.attention
   }
+
   const changed = madeAtMs !== null
   if (changed) await backups.confirm()
+
   if (out.json) await out.printJson({ changed })
   else if (changed) await out.print('The backup is confirmed. Use it instead of the old journal. Never use both.')
   else await out.print('This journal is not marked as a backup. Nothing was changed.')

@@ -189,13 +189,16 @@ export function parseCreateResponse(
   parse: (json: JsonValue | undefined) => Intent | undefined,
 ): CreateResult {
   if (response.kind === 'lost') return toUnclear(response)
+
   const json = parseReceived(response.body)
   const intent = parse(json)
   if (intent) return { kind: 'created', intentId: intent.id, clientSecret: intent.session?.clientSecret }
+
   const error = getField(json, 'error')
   if (!isJsonObject(error) || ![400, 402, 404, 500].includes(response.status)) return toUnclear(response)
   if (error['type'] === 'idempotency_error') return { kind: 'key-conflict' }
   if (response.status === 500) return { kind: 'failed' }
+
   const param = getString(error, 'param')
   const isAboutCard = param === '' ? REMOVED_CARD_MESSAGE.test(getString(error, 'message')) : param === 'payment_method'
   return { kind: isAboutCard ? 'card-rejected' : 'rejected' }

@@ -75,6 +75,7 @@ async function applyUnlinkedIntent(
     const own = intents?.filter((intent) => isSameRevision(intent, parsed))
     return own ? applyIntents(parsed, own) : 'unclear'
   }
+
   const unindexedFromMs = Math.max(createdAtMs, Date.now() - SEARCH_LAG_MS)
   const range = createdBetween(createdAtMs, limit.closedByMs ?? session.expiresAtMs + HOUR_MS)
   let page = await stripe.list(account, INTENTS_PATH, { ...range, customer }, 1)
@@ -86,14 +87,17 @@ async function applyUnlinkedIntent(
   const searched = await stripe.search(account, INTENTS_PATH, [[INTENT_METADATA.key, key]])
   if (searched.kind === 'rejected' || (searched.kind === 'no-list' && !stripe.isLive))
     return apply(await stripe.listAll(account, INTENTS_PATH, range, parseIntent))
+
   const hits = stripe.parseAll(searched, parseIntent)
   const newest = stripe.parseAll({ ...page, kind: 'complete' }, parseIntent)
   if (!hits || !newest) return 'unclear'
+
   const known = [...hits, ...newest]
   const closedByMs = Math.min(newest[0]?.createdAtMs ?? Infinity, session.expiresAtMs + MINUTE_MS)
   const unreadToMs = Math.min(newest.at(-1)?.createdAtMs ?? Infinity, closedByMs)
   const isLive = known.some((intent) => isSameRevision(intent, parsed) && !isIdle(intent))
   if (isLive || unreadToMs < unindexedFromMs - 1000) return apply(known)
+
   const rest = await stripe.list(account, INTENTS_PATH, createdBetween(unindexedFromMs, unreadToMs), limit.maxPages)
   return rest.kind === 'cut-short' ? { closedByMs } : apply(stripe.parseAll(rest, parseIntent))
 }

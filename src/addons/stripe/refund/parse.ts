@@ -61,9 +61,11 @@ export type RefundResult =
 
 export function parseRefundResponse(response: Reply): RefundResult {
   if (response.kind === 'lost') return response.isUnsent ? { kind: 'no-effect' } : toUnclear(response)
+
   const json = parseReceived(response.body)
   const refund = response.status === 200 ? parseReversal(json) : undefined
   if (refund) return { kind: 'made', refund, isReplay: isMarkedReplay(response) }
+
   const error = getField(json, 'error')
   const type = getString(error, 'type')
   if (type === 'idempotency_error' && response.status !== 409) return { kind: 'key-unusable' }

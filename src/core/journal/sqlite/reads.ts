@@ -136,9 +136,11 @@ function countByState(
     ? `INDEXED BY ${index.name} WHERE ${index.range}`
     : `${chooseScanIndex(file, conditions)} WHERE id > ? AND id <= ?`
   const sql = `SELECT state, count(*) AS count FROM entries ${range} ${wanted} GROUP BY state`
+
   reading.rows.push(...file.all(sql, [...(index?.values ?? [reading.from, reading.from + SLICE_ROWS]), ...values]))
   reading.from += SLICE_ROWS
   if (!index && reading.from < selectLastId(file)) return undefined
+
   const counts: Record<string, number> = {}
   for (const { state, count } of reading.rows) counts[String(state)] = (counts[String(state)] ?? 0) + Number(count)
   return counts
@@ -181,6 +183,7 @@ function ensureIndex(file: JournalFile, name: keyof typeof ADDED_INDEXES): boole
   if (file.all('SELECT 1 FROM sqlite_schema WHERE name = ?', [name]).length > 0) return true
   const [first] = file.all('SELECT min(id) AS id FROM entries')
   if (file.format !== FILE_FORMAT || selectLastId(file) - Number(first?.['id']) > MAX_ROWS_TO_INDEX) return false
+
   try {
     file.begin(true)
     file.run(ADDED_INDEXES[name], [])
@@ -196,6 +199,7 @@ function buildConditions(conditions: Conditions): { sql: string; values: SQLInpu
   const { endpoint, scope, kind, operationId, states } = conditions
   const wanted: string[] = []
   const values: SQLInputValue[] = []
+
   const columns = { endpoint, scope, kind, operation_id: operationId }
   for (const [column, value] of Object.entries(columns)) {
     if (value === null) continue
@@ -206,6 +210,7 @@ function buildConditions(conditions: Conditions): { sql: string; values: SQLInpu
     wanted.push(`AND state IN (${states.map(() => '?').join(', ')})`)
     values.push(...states)
   }
+
   if (conditions.contradicted) wanted.push(`AND ${FLAGGED.isContradicted}`)
   if (conditions.unhandled) wanted.push(`AND ${FLAGGED.isUnhandled}`)
   if (conditions.flagged) wanted.push(`AND ${FLAGGED.isFlagged} AND ${buildMayAlertCondition('entries')}`)
