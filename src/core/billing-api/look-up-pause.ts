@@ -8,7 +8,11 @@ import type { Clock } from '../runtime.ts'
 
 const MIN_PAUSE_MS = 1000
 const MAX_PAUSE_MS = MINUTE_MS
-/** The fifth pause in a row. A longer one ends a pass, which leaves its other look-ups to the next. */
+/**
+ * The longest remaining pause that a pass waits for. Pauses in a row double from one second, so this is the length of
+ * the fifth, unless `Retry-After` asks for more. While more than this remains, the pass skips the look-ups that it has
+ * not started, and leaves them to the next pass.
+ */
 const MAX_WAIT_MS = 16_000
 /** How soon a waiting pass notices that its time is up. */
 const POLL_MS = 250
