@@ -107,7 +107,7 @@ export class SignUp {
     this.#name = name
     this.#params = params
     this.#orderId = readOperationId(`${name}:1`)
-    this.#asked = this.#buildCheckout(true)
+    this.#asked = this.#buildCheckout({ hasTrial: true })
   }
 
   async run(): Promise<Result> {
@@ -151,8 +151,8 @@ export class SignUp {
     if (unsettled) return await this.#settle(unsettled)
     if (live) return this.#answer({ status: 'subscribed', subscription: live }, findOrder(live)?.id)
 
-    const checkout = this.#buildCheckout(!subscriptions.some(findOrder))
-    const answer = await this.#context.orders.checkout(this.#orderId, checkout, false)
+    const checkout = this.#buildCheckout({ hasTrial: !subscriptions.some(findOrder) })
+    const answer = await this.#context.orders.checkout(this.#orderId, checkout, { isOffered: false })
     if (answer.status === 'paid') return AGAIN
     if (answer.status !== 'refused' || answer.code === 'not-possible' || answer.code === 'too-many-tries')
       return this.#answer(answer)
@@ -250,7 +250,7 @@ export class SignUp {
     return isOwn ? Number(number) : undefined
   }
 
-  #buildCheckout(hasTrial: boolean): CheckedCheckout {
+  #buildCheckout({ hasTrial }: { hasTrial: boolean }): CheckedCheckout {
     const { stripe: given, returnUrl: url, ignore: _ignore, ...rest } = this.#params
     const data = hasTrial ? {} : { subscription_data: { ...toFields(given['subscription_data']), ...NO_TRIAL } }
     const stripe = { ...given, ...data, mode: 'subscription' }

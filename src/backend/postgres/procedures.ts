@@ -44,7 +44,7 @@ export function buildJournalMigration(names: TableNames): Migration {
 
 /** The inserts and updates of a single entry. They return the server's time if they have written it. */
 export function defineJournalProcedures(names: TableNames): readonly Procedure[] {
-  const { insertOne, replaceOne } = buildStatements(names, true)
+  const { insertOne, replaceOne } = buildStatements(names, { isOwn: true })
   const output = { name: 'now_ms', type: 'float8', argument: 'NULL' }
   return [
     { statement: insertOne, name: qualifyName(names, 'insert_one'), output },

@@ -221,9 +221,9 @@ export interface Statements {
  * time in `now_ms`, and the key IDs of the written entries in `keys`. Instead of `keys`, `remove` returns `done`, the
  * batch positions of the calls that succeeded.
  *
- * @param isOwn `true` if each statement is its own transaction, `false` if they run in the caller's transaction
+ * @param options.isOwn `true` if each statement is its own transaction, `false` if they run in the caller's transaction
  */
-export function buildStatements({ entries, meta }: TableNames, isOwn: boolean): Statements {
+export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOwn: boolean }): Statements {
   const { setup, isSetUp, synchronous } = buildSetup(isOwn)
   const answer = (list: string): string => `SELECT ${synchronous} AS synchronous, ${NOW_MS} AS now_ms, ${list}`
   const toPlaceholder = (column: Column, columns: readonly Column[]): string =>

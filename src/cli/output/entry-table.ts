@@ -9,7 +9,12 @@ import type { Column } from './table.ts'
 export const SHORT_KEY_LENGTH = 8
 
 /** Formats entries as a table. Some columns are dropped in a narrow terminal. */
-export function formatEntryTable(rows: readonly EntryRow[], out: Output, nowMs: number, wide: boolean): string {
+export function formatEntryTable(
+  rows: readonly EntryRow[],
+  out: Output,
+  nowMs: number,
+  { wide }: { wide: boolean },
+): string {
   const varies = (value: (row: EntryRow) => string): boolean => new Set(rows.map(value)).size > 1
   const includeIf = <T>(is: boolean, column: T): readonly T[] => (is ? [column] : [])
 

@@ -134,14 +134,14 @@ export class ResumeRun {
       .sort((a, b) => Number(a.cutOffSinceMs) - Number(b.cutOffSinceMs))
     const headStartMs = alone && Math.min(HEAD_START_MS, (this.#settings.timeLimitMs ?? Infinity) / 2)
     const ordered = new Set(alone ? [alone, ...queue] : queue)
-    await pacer.forEach(ordered, (job) => this.#runJob(job, job === alone), headStartMs)
+    await pacer.forEach(ordered, (job) => this.#runJob(job, { hasHeadStart: job === alone }), headStartMs)
 
     // Repeat the checks that got a 429, for as long as that leaves fewer of them.
     for (let before = Infinity; ;) {
       const rateLimited = queue.filter(({ outcome }) => outcome === 'rate-limited')
       if (rateLimited.length === 0 || rateLimited.length === before) break
       before = rateLimited.length
-      await pacer.forEach(rateLimited, (job) => this.#runJob(job, false))
+      await pacer.forEach(rateLimited, (job) => this.#runJob(job, { hasHeadStart: false }))
     }
 
     // Wait for slow callbacks. A cron job ends when `resume` resolves, and would otherwise interrupt them in every run.
@@ -172,7 +172,7 @@ export class ResumeRun {
     this.#isListed = !this.#ending.signal.aborted
   }
 
-  async #runJob(job: Job, hasHeadStart: boolean): Promise<void> {
+  async #runJob(job: Job, { hasHeadStart }: { hasHeadStart: boolean }): Promise<void> {
     const { stripe, callbacks } = this.#context
     const { checker } = job
     const { clock, closing } = checker.journal
