@@ -16,7 +16,7 @@ async function setUp() {
   return { provider, start }
 }
 
-test('the same try at both servers makes one payment, and both report it', { tags: 'full' }, async () => {
+test('the same try at both servers makes one payment, and both report it', async () => {
   const { provider, start } = await setUp()
 
   const servers = await Promise.all([start(true), start(false)])
@@ -75,7 +75,7 @@ test('racing tries charge and ship each order once, and a paid order never gets 
   await expect.poll(() => provider.parcels.toSorted(), SOON).toEqual(orders.toSorted())
 })
 
-test('the other server finishes the try of one that was killed before the response', { tags: 'full' }, async () => {
+test('the other server finishes the try of one that was killed before the response', async () => {
   const { provider, start } = await setUp()
 
   const [first, second] = await Promise.all([start(false), start(false)])
@@ -87,7 +87,7 @@ test('the other server finishes the try of one that was killed before the respon
   expect(provider.payments).toHaveLength(1)
 })
 
-test('start() finds a challenge that the other server stored before', { tags: 'full' }, async () => {
+test('start() finds a challenge that the other server stored before', async () => {
   const { provider, start } = await setUp()
   const other = await start(false)
   expect(await other.pay(ORDER, 'tok_3ds')).toBe('200 requires_action')

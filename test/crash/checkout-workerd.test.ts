@@ -6,7 +6,7 @@ import { createRequests, SOON, startProvider } from './checkout-setup.ts'
 
 const ORDER = 'order-991'
 
-test('charges and ships once through a decline, a kill, concurrent polls and a webhook', { tags: 'full' }, async () => {
+test('charges and ships once through a decline, a kill, concurrent polls and a webhook', async () => {
   const provider = await startProvider()
   const script = await bundleWorker(`
     import { env } from 'cloudflare:workers'

@@ -54,7 +54,7 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
     expect(await listAlerts()).toEqual([])
   })
 
-  test('a cart that changes during the clicks gets one session for each price', { tags: 'full' }, async () => {
+  test('a cart that changes during the clicks gets one session for each price', async () => {
     const { provider, amounts, handedOut, clickAll, listSessions, listStored } = await setUp()
     const prices = [AMOUNT, OTHER_AMOUNT]
 
@@ -80,44 +80,40 @@ describe.each(casesOfRun(['razorpay', 'mollie'] as const))('%s', (name) => {
     expect((await listStored()).toSorted()).toEqual([...handedOut].map((id) => `accepted ${id}`).toSorted())
   })
 
-  test(
-    'paying an old and a new session runs the handler for both, and raises paid-twice',
-    { tags: 'full' },
-    async () => {
-      const { provider, amounts, parcels, servers, start, clickAll, listAlerts } = await setUp()
+  test('paying an old and a new session runs the handler for both, and raises paid-twice', async () => {
+    const { provider, amounts, parcels, servers, start, clickAll, listAlerts } = await setUp()
 
-      for (const order of ORDERS) {
-        await clickAll(order, AMOUNT)
-        amounts.set(order, OTHER_AMOUNT)
-      }
-      await Promise.all(
-        ORDERS.map(async (order, index) => {
-          await clickAll(order, OTHER_AMOUNT)
-          const sendWebhooks = async (): Promise<void> =>
-            expect(await Promise.all(servers.map(({ sendWebhook }) => sendWebhook(order)))).toEqual([
-              'succeeded',
-              'succeeded',
-            ])
-          // The customer pays the old session first or last, and the webhooks arrive after each payment or after both.
-          const sessions = provider.findByOrder(order)
-          for (const session of index % 2 === 0 ? sessions : sessions.toReversed()) {
-            provider.pay(session)
-            if (index < ORDERS.length / 2) await sendWebhooks()
-          }
-          await sendWebhooks()
-        }),
-      )
-      expect(provider.charges).toHaveLength(2 * ORDERS.length)
+    for (const order of ORDERS) {
+      await clickAll(order, AMOUNT)
+      amounts.set(order, OTHER_AMOUNT)
+    }
+    await Promise.all(
+      ORDERS.map(async (order, index) => {
+        await clickAll(order, OTHER_AMOUNT)
+        const sendWebhooks = async (): Promise<void> =>
+          expect(await Promise.all(servers.map(({ sendWebhook }) => sendWebhook(order)))).toEqual([
+            'succeeded',
+            'succeeded',
+          ])
+        // The customer pays the old session first or last, and the webhooks arrive after each payment or after both.
+        const sessions = provider.findByOrder(order)
+        for (const session of index % 2 === 0 ? sessions : sessions.toReversed()) {
+          provider.pay(session)
+          if (index < ORDERS.length / 2) await sendWebhooks()
+        }
+        await sendWebhooks()
+      }),
+    )
+    expect(provider.charges).toHaveLength(2 * ORDERS.length)
 
-      // A server that finds the other one running this order's handler leaves the second payment to the next scan. A new
-      // server makes that scan at once.
-      await start({ callsStart: true })
-      await expect.poll(() => parcels.toSorted(), SOON).toEqual(provider.charges.map(({ id }) => id).toSorted())
-      expect(await listAlerts()).toEqual(ORDERS.map(() => 'paid-twice'))
-    },
-  )
+    // A server that finds the other one running this order's handler leaves the second payment to the next scan. A new
+    // server makes that scan at once.
+    await start({ callsStart: true })
+    await expect.poll(() => parcels.toSorted(), SOON).toEqual(provider.charges.map(({ id }) => id).toSorted())
+    expect(await listAlerts()).toEqual(ORDERS.map(() => 'paid-twice'))
+  })
 
-  test('the other server hands out a session after one was killed before the response', { tags: 'full' }, async () => {
+  test('the other server hands out a session after one was killed before the response', async () => {
     const { provider, parcels, handedOut, start } = await openShopOnPostgres(name)
 
     const [first, second] = await Promise.all([start(), start()])

@@ -27,7 +27,7 @@ beforeAll(async () => {
 afterAll(() => mongod?.stop())
 
 for (const version of ['mongoose', 'mongoose-5']) {
-  describe(`on ${version}`, { tags: 'full' }, () => {
+  describe(`on ${version}`, () => {
     test("the checkout's claim and its report of an unknown payment wait for the flush", async () => {
       const { handlers, writes } = await runGuide<'charge' | 'onUnknownPayment'>(version, {
         page: 'docs/checkout-mongoose.md',

@@ -40,7 +40,7 @@ const runCli = (...args: string[]) =>
 test.for([
   ['MongoDB', openMongo],
   ['PostgreSQL', openPostgres],
-] as const)('an open payment ships after a switch to %s', { tags: 'full', timeout: 120_000 }, async ([, open]) => {
+] as const)('an open payment ships after a switch to %s', { timeout: 120_000 }, async ([, open]) => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
   onTestFinished(() => removeTree(folder))
   const [path, backup] = [join(folder, 'journal.sqlite'), join(folder, 'old.sqlite')]

@@ -6,12 +6,9 @@ import { MINUTE_MS } from './liveness/plan.ts'
 import type { Setting } from './liveness/plan.ts'
 import { set, write } from './liveness/steps.ts'
 
-const FULL = { tags: ['full'] }
-
 describe('background delivery', { timeout: 900_000 }, () => {
   test.each<Partial<Setting>>([{}, { limitStatus: 503 }, { retryAfterSeconds: 1, tenants: 2 }])(
     'keeps up with a server that takes one event of a customer at a time (%j)',
-    FULL,
     async (setting) => {
       const steps = [flow(4 * MINUTE_MS, 500, 0, { burst: 5, everyMs: 1667 })]
       const world = await expectAllBilled({ rateLimit: 'per-customer', ...setting }, steps)
@@ -24,25 +21,21 @@ describe('background delivery', { timeout: 900_000 }, () => {
     [1000, 10, 2],
     [200, 2, 0],
     [100, 10, 0],
-  ])(
-    'sends %i events near a limit of %i a second (Retry-After: %i)',
-    FULL,
-    async (count, rateLimit, retryAfterSeconds) => {
-      const world = await expectAllBilled({ rateLimit, retryAfterSeconds }, write(count))
-      expect(count / (getDelayMs(world) / 1000)).toBeGreaterThan(0.7 * rateLimit)
-      expect(world.requests.length - count).toBeLessThan(2 * count)
-      const gaps = [...world.writes.values()].flatMap(({ entry }) =>
-        entry!.attempts.slice(1).map(({ beganAtMs }, index) => beganAtMs - entry!.attempts[index]!.endedAtMs!),
-      )
-      expect(Math.min(...gaps)).toBeGreaterThanOrEqual(retryAfterSeconds * 1000)
-    },
-  )
+  ])('sends %i events near a limit of %i a second (Retry-After: %i)', async (count, rateLimit, retryAfterSeconds) => {
+    const world = await expectAllBilled({ rateLimit, retryAfterSeconds }, write(count))
+    expect(count / (getDelayMs(world) / 1000)).toBeGreaterThan(0.7 * rateLimit)
+    expect(world.requests.length - count).toBeLessThan(2 * count)
+    const gaps = [...world.writes.values()].flatMap(({ entry }) =>
+      entry!.attempts.slice(1).map(({ beganAtMs }, index) => beganAtMs - entry!.attempts[index]!.endedAtMs!),
+    )
+    expect(Math.min(...gaps)).toBeGreaterThanOrEqual(retryAfterSeconds * 1000)
+  })
 
   test.each([
     [0.05, 10, 1.2],
     [0.1, 1, 1.2],
     [0.1, 1, 2],
-  ])('bills the good writes while %d hang, in bursts of %i, at %d a second', FULL, async (share, burst, perSecond) => {
+  ])('bills the good writes while %d hang, in bursts of %i, at %d a second', async (share, burst, perSecond) => {
     const steps = [flow(30 * MINUTE_MS, 'hang', share, { burst, everyMs: Math.round((burst * 1000) / perSecond) })]
     await expectAllBilled({}, steps)
   })
@@ -57,7 +50,7 @@ describe('background delivery', { timeout: 900_000 }, () => {
     await expectAllBilled({}, [flow(MINUTE_MS, 500, 0), ...outage])
   })
 
-  test.each([1, 2])('reads what is due, and not all bad writes (%i workers)', FULL, async (workers) => {
+  test.each([1, 2])('reads what is due, and not all bad writes (%i workers)', async (workers) => {
     const steps = [...write(600, { poison: 500 }), flow(30 * MINUTE_MS, 500, 0.1, { everyMs: 2000 })]
     const { requests } = await expectAllBilled({ workers }, steps)
     const last = requests.at(-1)!

@@ -73,33 +73,29 @@ test('the inbox runs concurrent requests with one key once', async () => {
   expect(await credits.balance('ada')).toMatchObject({ available: 5 })
 })
 
-test(
-  'enqueueIn and a grant work as the first calls, again after a rollback, while Date stands still',
-  { tags: 'full' },
-  async () => {
-    vi.setSystemTime(Date.now())
-    const [place, api] = [createPlace(), createFakeApi()]
-    const credits = createCredits(place)
-    await using billing = createBillingClient({
-      baseUrl: BASE_URL,
-      scope: 'shop',
-      fetch: api.fetch,
-      journal: postgresJournal(place),
-    })
+test('enqueueIn and a grant work as the first calls, again after a rollback, while Date stands still', async () => {
+  vi.setSystemTime(Date.now())
+  const [place, api] = [createPlace(), createFakeApi()]
+  const credits = createCredits(place)
+  await using billing = createBillingClient({
+    baseUrl: BASE_URL,
+    scope: 'shop',
+    fetch: api.fetch,
+    journal: postgresJournal(place),
+  })
 
-    const db = await pool.connect()
-    for (const end of ['ROLLBACK', 'COMMIT']) {
-      await db.query('BEGIN')
-      await enqueueIn(billing, db, 'charge', coffee, { operationId: end })
-      for (const account of ['ada', 'bob']) await credits.grant(account, 5, { operationId: end, db })
-      await db.query(end)
-    }
-    db.release()
-    await billing.resume()
-    expect(api.ledger.effects).toHaveLength(1)
-    expect(await credits.balance('ada')).toMatchObject({ available: 5 })
-  },
-)
+  const db = await pool.connect()
+  for (const end of ['ROLLBACK', 'COMMIT']) {
+    await db.query('BEGIN')
+    await enqueueIn(billing, db, 'charge', coffee, { operationId: end })
+    for (const account of ['ada', 'bob']) await credits.grant(account, 5, { operationId: end, db })
+    await db.query(end)
+  }
+  db.release()
+  await billing.resume()
+  expect(api.ledger.effects).toHaveLength(1)
+  expect(await credits.balance('ada')).toMatchObject({ available: 5 })
+})
 
 test('query counts rows as pg does, and frees the connection after an error', async () => {
   await pool.query('CREATE TABLE users (id int)')

@@ -34,7 +34,7 @@ async function advance(ms: number): Promise<void> {
   for (let passedMs = 0; passedMs < ms; passedMs += 500) await vi.advanceTimersByTimeAsync(500)
 }
 
-test('silent calls keep their holds, and leave no timer behind', { tags: 'full' }, async () => {
+test('silent calls keep their holds, and leave no timer behind', async () => {
   const { bill, getBalance, getSpent } = await setUp()
   const think = () => sleep(150_000)
   const answers = [
@@ -51,22 +51,18 @@ test('silent calls keep their holds, and leave no timer behind', { tags: 'full' 
   expect(await getSpent()).toBe(316)
 })
 
-test(
-  'serves 20 small calls at once, of which only those with enough credits left go without a limit',
-  { tags: 'full' },
-  async () => {
-    const { bill, getSpent } = await setUp()
-    const model = generating(finish(20, 10), () => sleep(1000))
-    const answers = Promise.all(Array.from({ length: 20 }, () => generateText({ model: bill(model), prompt })))
+test('serves 20 small calls at once, of which only those with enough credits left go without a limit', async () => {
+  const { bill, getSpent } = await setUp()
+  const model = generating(finish(20, 10), () => sleep(1000))
+  const answers = Promise.all(Array.from({ length: 20 }, () => generateText({ model: bill(model), prompt })))
 
-    await advance(500)
-    expect(model.doGenerateCalls.filter((call) => call.maxOutputTokens === undefined)).toHaveLength(3)
+  await advance(500)
+  expect(model.doGenerateCalls.filter((call) => call.maxOutputTokens === undefined)).toHaveLength(3)
 
-    await advance(6000)
-    await answers
-    expect(await getSpent()).toBe(20 * 60)
-  },
-)
+  await advance(6000)
+  await answers
+  expect(await getSpent()).toBe(20 * 60)
+})
 
 describe('a call whose credits are held', () => {
   async function startWaiting() {

@@ -22,16 +22,13 @@ function expectNoGrowth({ open }: Counts): void {
 }
 
 describe.each(HOSTS)('%s', (host) => {
-  // Even an idle start() polls its journal, which makes its days slow to simulate.
-  const tags = host === 'start()' ? ['full'] : []
-
   test('a purchase in a session makes one POST and at most three look-ups', async () => {
     const { purchase } = await simulateShop({ host, days: 1, sessionsADay: 1 })
     expect(purchase).toMatchObject({ posts: 1, parcels: 1 })
     expect(purchase.lookUps).toBeLessThanOrEqual(3)
   })
 
-  test(`ships a ten-day-old session within ${MAX_HOURS_TO_SHIP[host]} hours of its payment`, { tags }, async () => {
+  test(`ships a ten-day-old session within ${MAX_HOURS_TO_SHIP[host]} hours of its payment`, async () => {
     const { alerts, shippedAfterMs } = await simulateShop({ host, days: 12, sessionsADay: 1, paidAtAges: [10, 10, 10] })
     expect(shippedAfterMs).toHaveLength(3)
     expect(alerts).toEqual([])

@@ -21,7 +21,7 @@ beforeAll(async () => {
 
 testBackoffHint(() => mongoJournal(client.db(crypto.randomUUID())))
 
-test.skipIf(!hasReleases())('lists every session that 0.11.0 wrote last', { tags: 'full' }, async () => {
+test.skipIf(!hasReleases())('lists every session that 0.11.0 wrote last', async () => {
   const release = await loadRelease<{ mongoJournal: typeof mongoJournal }>('0.11.0', 'billonce/stores/mongodb')
   const [ours, old] = [mongoJournal(client.db('shared')), release.mongoJournal(client.db('shared'))]
   const first = buildInBackoff('a')

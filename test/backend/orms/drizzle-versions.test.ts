@@ -21,7 +21,7 @@ const ENDS = {
 }
 
 for (const [version, app] of [['0.45'], ['1.0', 'drizzle-1']]) {
-  describe(`Drizzle ${version}`, { tags: app ? ['full'] : [] }, () => {
+  describe(`Drizzle ${version}`, () => {
     let folder = repositoryRoot
     beforeAll(() => {
       if (app) folder = installApp(app)

@@ -83,7 +83,7 @@ describe('after a switchover to a logical replica, whose sequences are behind', 
     return shop
   }
 
-  test('stores new entries and events, and still detects duplicates', { tags: 'full' }, async () => {
+  test('stores new entries and events, and still detects duplicates', async () => {
     const { journal, hear, inbox, effects } = await switchOver()
     for (const result of await Promise.all([10, 11, 12].map((number) => journal.insert(order(number), []))))
       expect(result).toEqual({ inserted: true })
@@ -173,7 +173,6 @@ describe.runIf(isOurServer).each(['terminate', 'cancel'])(
 
 test.each(['XX000', '25P03', '25P04', '57P04'])(
   'discards the connection after error %s, and detects that the insert was committed',
-  { tags: 'full' },
   async (code) => {
     const behind = poolOf()
     let [failures, ended] = [0, 0]

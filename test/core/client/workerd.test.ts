@@ -59,48 +59,40 @@ async function setUp({ hasWaitUntil = false, isInObject = false } = {}) {
 }
 
 describe('without waitUntil', () => {
-  test(
-    'resume() delivers a write whose Worker request has ended, without waiting for its lease',
-    { tags: 'full' },
-    async () => {
-      const { fakeApi, call, hold, abandon } = await setUp()
-      const release = hold('/v1/charges')
+  test('resume() delivers a write whose Worker request has ended, without waiting for its lease', async () => {
+    const { fakeApi, call, hold, abandon } = await setUp()
+    const release = hold('/v1/charges')
 
-      await abandon(['/charge/order-1'], () => fakeApi.ledger.effects.length)
-      await call('/queue/order-2')
-      await call('/gift/order-3')
-      release()
-      expect(await call('/resume')).toMatchObject({ total: 3, succeeded: 3 })
-      expect(fakeApi.ledger.effects).toHaveLength(3)
-      expect(await call('/list')).toEqual(['succeeded', 'succeeded', 'succeeded'])
-      expect(((await call('/events')) as string[]).filter((state) => state === 'succeeded')).toHaveLength(3)
-    },
-  )
+    await abandon(['/charge/order-1'], () => fakeApi.ledger.effects.length)
+    await call('/queue/order-2')
+    await call('/gift/order-3')
+    release()
+    expect(await call('/resume')).toMatchObject({ total: 3, succeeded: 3 })
+    expect(fakeApi.ledger.effects).toHaveLength(3)
+    expect(await call('/list')).toEqual(['succeeded', 'succeeded', 'succeeded'])
+    expect(((await call('/events')) as string[]).filter((state) => state === 'succeeded')).toHaveLength(3)
+  })
 
-  test(
-    'callbacks cut off with their Worker request block no order, and running ones are not run twice',
-    { tags: 'full' },
-    async () => {
-      const { stripe, paid, card, call, hold, abandon } = await setUp()
-      const ids = ['a', 'b', 'c', 'd']
-      const release = hold('/paid/')
+  test('callbacks cut off with their Worker request block no order, and running ones are not run twice', async () => {
+    const { stripe, paid, card, call, hold, abandon } = await setUp()
+    const ids = ['a', 'b', 'c', 'd']
+    const release = hold('/paid/')
 
-      await abandon(
-        ids.map((id) => `/rent/${id}/${card}`),
-        () => paid.length,
-      )
-      release()
-      const releaseLive = hold('/paid/live')
-      const live = call(`/rent/live/${card}`)
-      await expect.poll(() => paid, SOON).toContain('live')
+    await abandon(
+      ids.map((id) => `/rent/${id}/${card}`),
+      () => paid.length,
+    )
+    release()
+    const releaseLive = hold('/paid/live')
+    const live = call(`/rent/live/${card}`)
+    await expect.poll(() => paid, SOON).toContain('live')
 
-      await call('/resume-payments')
-      releaseLive()
-      expect(await live).toMatchObject({ status: 'paid' })
-      expect(paid.toSorted()).toEqual([...ids, ...ids, 'live'].toSorted())
-      expect(stripe.ledger.charges).toHaveLength(5)
-    },
-  )
+    await call('/resume-payments')
+    releaseLive()
+    expect(await live).toMatchObject({ status: 'paid' })
+    expect(paid.toSorted()).toEqual([...ids, ...ids, 'live'].toSorted())
+    expect(stripe.ledger.charges).toHaveLength(5)
+  })
 
   test('a repeated call and a second resume() take over from Worker requests that have ended', LONG, async () => {
     const { fakeApi, call, hold, abandon } = await setUp()
@@ -157,7 +149,7 @@ describe('without waitUntil', () => {
 })
 
 describe('with waitUntil', () => {
-  test('a background write is retried, and a callback finishes, after the response', { tags: 'full' }, async () => {
+  test('a background write is retried, and a callback finishes, after the response', async () => {
     const { fakeApi, paid, card, call, hold, abandon } = await setUp({ hasWaitUntil: true })
     fakeApi.faults.add(status(503, { attempt: [1, 2] }))
     const release = hold('/v1/charges')

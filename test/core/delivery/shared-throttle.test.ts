@@ -68,7 +68,7 @@ async function passWithDisk(ms: number): Promise<void> {
 
 test(
   'in an outage, two or four clients send barely more requests than one, then deliver everything once',
-  { tags: 'full', timeout: 120_000 },
+  { timeout: 120_000 },
   async () => {
     const journal = (): (() => JournalStore) => {
       const one = memoryJournal()
@@ -95,25 +95,21 @@ test(
   },
 )
 
-test(
-  'two clients on one SQLite file do not double the requests in an outage',
-  { tags: 'full', timeout: 120_000 },
-  async () => {
-    const folder = mkdtempSync(join(tmpdir(), 'billonce-pace-'))
+test('two clients on one SQLite file do not double the requests in an outage', { timeout: 120_000 }, async () => {
+  const folder = mkdtempSync(join(tmpdir(), 'billonce-pace-'))
 
-    try {
-      let number = 0
-      const run = async (clients: number): Promise<Outage> => {
-        const path = join(folder, `${(number += 1)}.sqlite`)
-        return await outage(clients, () => sqliteJournal({ path }), passWithDisk)
-      }
-      const one = await run(1)
-      const two = await run(2)
-      expect(two.requests).toBeLessThan(1.7 * one.requests)
-      expect(one.effects).toBe(40)
-      expect(two.effects).toBe(40)
-    } finally {
-      removeTree(folder)
+  try {
+    let number = 0
+    const run = async (clients: number): Promise<Outage> => {
+      const path = join(folder, `${(number += 1)}.sqlite`)
+      return await outage(clients, () => sqliteJournal({ path }), passWithDisk)
     }
-  },
-)
+    const one = await run(1)
+    const two = await run(2)
+    expect(two.requests).toBeLessThan(1.7 * one.requests)
+    expect(one.effects).toBe(40)
+    expect(two.effects).toBe(40)
+  } finally {
+    removeTree(folder)
+  }
+})

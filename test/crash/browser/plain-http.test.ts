@@ -26,7 +26,7 @@ async function charge(page: Page, { operationId, deadlineMs }: { operationId: st
 
 // A machine without a network interface has no non-loopback address.
 describe.skipIf(address === undefined).each(enginesOfRun)('%s', (engine) => {
-  test('charges once from two tabs in an insecure context', { tags: 'full' }, async () => {
+  test('charges once from two tabs in an insecure context', async () => {
     await using browser = await openRealBrowser(engine, [], address)
     const fakeApi = createFakeApi({ faults: [delay(1000, { attempt: 1 })] })
     browser.handle('/v1/', (request) => fakeApi.fetch(request))

@@ -32,7 +32,7 @@ async function chargeOnce(page: Page, baseUrl: string) {
 const key = { 'Idempotency-Key': 'no', 'Content-Type': 'yes', Authorization: 'yes' }
 
 describe.each(enginesOfRun)('%s', (engine) => {
-  test('the probe reports the CORS settings and has no effect', { tags: 'full', timeout: 180_000 }, async () => {
+  test('the probe reports the CORS settings and has no effect', { timeout: 180_000 }, async () => {
     await using browser = await openRealBrowser(engine)
     const fakeApi = createFakeApi()
     const asked = async (cors: CorsOptions | boolean) => {
@@ -64,7 +64,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     expect(fakeApi.ledger.effects).toEqual([])
   })
 
-  test('the probe reports a rejected or redirected preflight', { tags: 'full' }, async () => {
+  test('the probe reports a rejected or redirected preflight', async () => {
     await using browser = await openRealBrowser(engine)
     const asked = async (listener: RequestListener) => {
       const server = createServer((request, response) => {

@@ -74,7 +74,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(confirmKey).not.toBe(lostKey)
   })
 
-  test('when two tabs press Pay on the hosted Checkout page', { tags: 'full' }, async () => {
+  test('when two tabs press Pay on the hosted Checkout page', async () => {
     const page = await visit()
 
     const other = await page.context().newPage()
@@ -110,7 +110,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     expect(summarizeOrder(page).charges).toEqual([PRICE])
   })
 
-  test('when 3-D Secure fails and then succeeds', { tags: 'full' }, async () => {
+  test('when 3-D Secure fails and then succeeds', async () => {
     const page = await visit()
 
     await pay(page, 'A card that needs 3-D Secure')
@@ -143,7 +143,7 @@ describe.runIf(hasChromium)('an order is charged once', () => {
     })
   })
 
-  test('when Pay is double-clicked in two tabs at once', { tags: 'full' }, async () => {
+  test('when Pay is double-clicked in two tabs at once', async () => {
     const page = await visit()
     shop.fakeStripe.webhooks = 3
 

@@ -18,7 +18,6 @@ import { blocksOf, textOf } from '../markdown.ts'
 const DEMO = fileURLToPath(new URL('../../../examples/demo/demo.ts', import.meta.url))
 /** The demo starts about eighty processes, which is slow on a busy machine. */
 const SLOW = { timeout: 300_000 }
-const SLOW_AND_FULL = { ...SLOW, tags: ['full'] }
 const TIMES = ['never', 'once', 'twice']
 
 interface Result {
@@ -54,7 +53,7 @@ afterEach(() => {
   removeTree(folder)
 })
 
-test('counts the effects that the README and the comparison show, and cleans up', SLOW_AND_FULL, async () => {
+test('counts the effects that the README and the comparison show, and cleans up', SLOW, async () => {
   const { code, stdout, stderr } = await runDemo(['--json'])
   expect({ code, stderr }).toStrictEqual({ code: 0, stderr: '' })
   const results = JSON.parse(stdout) as Result[]

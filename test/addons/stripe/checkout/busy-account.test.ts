@@ -116,12 +116,12 @@ describe.each(CARTS_OF_RUN)('$buyer with $cart, in a rush', ({ customer, first, 
   }
   const changeCart = async (shop: HostedShop): Promise<string> => (await shop.checkout({ stripe: second })).status
 
-  test('gets a session for another cart', { tags: 'full' }, async () => {
+  test('gets a session for another cart', async () => {
     const shop = await abandon()
     expect(await callInRush(shop, () => changeCart(shop))).toBe('requires-action')
   })
 
-  test('is canceled', { tags: 'full' }, async () => {
+  test('is canceled', async () => {
     const shop = await abandon()
     expect(await callInRush(shop, () => shop.cancel().catch(() => 'checking'))).toBe('canceled')
   })
@@ -134,7 +134,7 @@ describe.each(CARTS_OF_RUN)('$buyer with $cart, in a rush', ({ customer, first, 
     expect(await callInRush(shop, charge)).toBe('paid')
   })
 
-  test('repeats at most one step after a read got a 429', { tags: 'full' }, async () => {
+  test('repeats at most one step after a read got a 429', async () => {
     const run = async (failing: number): Promise<[unknown, number]> => {
       const shop = await abandon()
       shop.stripe.addTraffic({ open: 5, paid: 1 })
@@ -184,7 +184,6 @@ test('a pruned order of a connected account is searched for only there', async (
 
 test.each([undefined, 'cus_1'])(
   'an expired cart of %s, an old intent of the shop, and a declined card',
-  { tags: 'full' },
   async (customer) => {
     const shop = setUp(customer)
 
@@ -198,41 +197,33 @@ test.each([undefined, 'cus_1'])(
   },
 )
 
-test.each(['sk_test_1', 'sk_live_1'])(
-  "a proxy's 404 on a search with %s leads to no long list",
-  { tags: 'full' },
-  async (secretKey) => {
-    const shop = setUp(undefined)
+test.each(['sk_test_1', 'sk_live_1'])("a proxy's 404 on a search with %s leads to no long list", async (secretKey) => {
+  const shop = setUp(undefined)
 
-    await passBusy(shop, 2 * DAY_MS)
-    let failures = secretKey === 'sk_live_1' ? 3 : 1
-    const fetch: typeof globalThis.fetch = async (input, init) => {
-      const request = new Request(input, init)
-      request.headers.set('authorization', 'Bearer sk_test_1')
-      const isFailing = request.url.includes('/search') && failures-- > 0
-      return isFailing ? new Response('Not Found', { status: 404 }) : await shop.stripe.fetch(request)
-    }
-    await shop.open({}, shop.boot({ secretKey, fetch }))
-    expect(countRequests(shop.shop, 'list')).toBeLessThanOrEqual(2)
-  },
-)
+  await passBusy(shop, 2 * DAY_MS)
+  let failures = secretKey === 'sk_live_1' ? 3 : 1
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const request = new Request(input, init)
+    request.headers.set('authorization', 'Bearer sk_test_1')
+    const isFailing = request.url.includes('/search') && failures-- > 0
+    return isFailing ? new Response('Not Found', { status: 404 }) : await shop.stripe.fetch(request)
+  }
+  await shop.open({}, shop.boot({ secretKey, fetch }))
+  expect(countRequests(shop.shop, 'list')).toBeLessThanOrEqual(2)
+})
 
-test.each([undefined, 'cus_1'])(
-  'a card of %s that is declined after a checkout was killed',
-  { tags: 'full' },
-  async (customer) => {
-    for (let point = 0; point < 6; point += 1) {
-      const shop = setUpRush(customer)
-      shop.stripe.addTraffic({ open: 5 })
-      await shop.crash(point, (payments) => payments.checkout(ID, shop.defaults))
-      shop.stripe.addTraffic({ open: 1 })
-      await advanceTime(5 * MINUTE_MS)
-      const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
-      expect(result).toBe('generic_decline')
-      expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
-    }
-  },
-)
+test.each([undefined, 'cus_1'])('a card of %s that is declined after a checkout was killed', async (customer) => {
+  for (let point = 0; point < 6; point += 1) {
+    const shop = setUpRush(customer)
+    shop.stripe.addTraffic({ open: 5 })
+    await shop.crash(point, (payments) => payments.checkout(ID, shop.defaults))
+    shop.stripe.addTraffic({ open: 1 })
+    await advanceTime(5 * MINUTE_MS)
+    const [result, requests] = await count(shop, () => shop.payByCard(DECLINED))
+    expect(result).toBe('generic_decline')
+    expect(requests).toBeLessThanOrEqual(MAX_REQUESTS)
+  }
+})
 
 test('a declined card that waits for the attempt of a dead process', async () => {
   const shop = setUp('cus_1')
@@ -260,7 +251,7 @@ test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
   ['find()', (shop) => shop.find()],
   ["a page's status request", (shop) => getState(shop.shop)],
   ['resume()', (shop) => shop.step(shop.payments.resume())],
-])('%s makes no search for an expired cart, but cancel() does', { tags: 'full' }, async (_, call) => {
+])('%s makes no search for an expired cart, but cancel() does', async (_, call) => {
   const shop = setUp('cus_1')
   await shop.open()
   await advanceTime(2 * DAY_MS)
@@ -272,16 +263,12 @@ test.each<[string, (shop: HostedShop) => Promise<unknown>]>([
   expect(countRequests(shop.shop, 'search')).toBe(1)
 })
 
-test(
-  'a sign-up takes four requests in a busy account, and works while the search is down',
-  { tags: 'full' },
-  async () => {
-    const shop = setUp('cus_1')
-    await passBusy(shop, 2 * DAY_MS)
-    for (const kind of ['search', 'search-subscriptions']) shop.stripe.faults.add(stripeError(503, {}, { kind }))
-    expect((await count(shop, () => shop.open({ stripe: PLAN })))[1]).toBe(4)
-  },
-)
+test('a sign-up takes four requests in a busy account, and works while the search is down', async () => {
+  const shop = setUp('cus_1')
+  await passBusy(shop, 2 * DAY_MS)
+  for (const kind of ['search', 'search-subscriptions']) shop.stripe.faults.add(stripeError(503, {}, { kind }))
+  expect((await count(shop, () => shop.open({ stripe: PLAN })))[1]).toBe(4)
+})
 
 test('a sign-up finds a card payment of its order that a backup lacks', async () => {
   const shop = setUp('cus_1')
@@ -356,7 +343,7 @@ test('the webhook of a dispute reads no list, even if the session does not name 
   expect(countRequests(shop.shop, 'list-sessions')).toBe(0)
 })
 
-test.each([1, Infinity])('%d 429s on the search never lead to a long list', { tags: 'full' }, async (times) => {
+test.each([1, Infinity])('%d 429s on the search never lead to a long list', async (times) => {
   const shop = setUp(undefined)
   await shop.open()
   await passBusy(shop, 2 * DAY_MS)
