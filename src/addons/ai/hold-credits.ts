@@ -59,7 +59,7 @@ export async function holdCredits(
     }
     if (hold.status !== 'insufficient') throw new Error(`The ledger says that a new operation is ${hold.status}.`)
 
-    // Try again with a shorter answer. If even the shortest is too expensive, wait for other calls to end first.
+    // Fit the answer to the balance. If even the shortest is too expensive, wait for other calls to end first.
     const canPayShortest = hold.balance >= minCredits
     const leftMs = untilMs - performance.now()
     if (!canPayShortest && leftMs <= 0) throw new InsufficientCreditsError(hold.balance, minCredits)

@@ -57,7 +57,7 @@ async function moveTables(flags: Flags): Promise<ExitCode> {
   for (const schema of [from, to]) postgresJournalSql({ schema, prefix })
   if (from === to) throw usageError('--to must name another schema than --schema.')
 
-  const tables = await runTransaction(address, { from, to, prefix }, flags)
+  const tables = await findAndMoveTables(address, { from, to, prefix }, flags)
   const wasAlreadyMoved = tables.length === 0
   const changed = stopped === true && !wasAlreadyMoved
 
@@ -76,7 +76,7 @@ async function moveTables(flags: Flags): Promise<ExitCode> {
 }
 
 /** Returns the tables that it finds in the old schema. With `--stopped`, it also moves them. */
-async function runTransaction(address: string, move: Move, { stopped, wait }: Flags): Promise<string[]> {
+async function findAndMoveTables(address: string, move: Move, { stopped, wait }: Flags): Promise<string[]> {
   const { pool, label, isSafe, timeoutMs, end } = await openPool(address, wait, '')
   let client: PoolClient | undefined
 

@@ -40,7 +40,7 @@ export function applyEvidenceEvent(
   // failed payment by itself, and a customer whose payment at the checkout has failed owes nothing.
   const isHandled = (evidence.source === 'webhook' && entry.kind !== 'usage') || isCheckoutTry(entry)
 
-  // Evidence must not silently replace a final result. It can only contradict or confirm it.
+  // Evidence can only contradict or confirm a final result, unless a later payment follows one failed attempt to pay.
   const isPaidLater = reported.receipt !== null && mayBePaidLater(entry)
   const keepsResult = isFinal(entry) && !isPaidLater && !entry.contradiction
   if (keepsResult) {
