@@ -14,7 +14,7 @@ import { backgroundDelayMs, backoffMs } from '../src/core/delivery/retry-schedul
 import { Throttle } from '../src/core/delivery/throttle.ts'
 import type { Lane } from '../src/core/delivery/failure-kinds.ts'
 import type { ThrottlePolicy } from '../src/core/delivery/throttle.ts'
-import type { Attempt } from '../src/core/model/entry.ts'
+import type { Attempt } from '../src/core/model/entry/entry.ts'
 import { readOptions } from '../src/core/client/options.ts'
 import { progress, report } from './report.ts'
 import { sized } from './size.ts'

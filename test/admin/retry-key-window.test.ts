@@ -1,7 +1,7 @@
 /** A retry must not outlast the key that another device may have sent. */
 import { retryOperation } from 'billonce/admin'
 import { expect, test } from 'vitest'
-import { HOUR_MS } from '../../src/core/model/time.ts'
+import { HOUR_MS } from '../../src/core/util/time.ts'
 import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()

@@ -5,7 +5,7 @@ import { setLogger } from 'billonce'
 import pino from 'pino'
 import { afterEach, expect, test } from 'vitest'
 import { createLogger, transports } from 'winston'
-import { writeLog } from '../../src/core/model/logger.ts'
+import { writeLog } from '../../src/core/util/logger.ts'
 
 afterEach(() => setLogger(undefined))
 

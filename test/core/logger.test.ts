@@ -1,8 +1,8 @@
 import { InvalidInputError, setLogger } from 'billonce'
 import { stripePayments } from 'billonce/stripe'
 import { afterEach, expect, test, vi } from 'vitest'
-import { writeLog } from '../../src/core/model/logger.ts'
-import { warnOnce } from '../../src/core/model/warn-once.ts'
+import { writeLog } from '../../src/core/util/logger.ts'
+import { warnOnce } from '../../src/core/util/warn-once.ts'
 import { loadBundled } from '../support/load-bundled.ts'
 import { advanceTime, coffee, settled, virtualTime } from '../support/world.ts'
 import { fail, MINUTE_MS, order, setUpShop } from './settled/shop.ts'
@@ -64,7 +64,7 @@ test.each([
 })
 
 test('applies to another copy of the package', async () => {
-  const copy = await loadBundled<{ writeLog: typeof writeLog }>('../../src/core/model/logger.ts')
+  const copy = await loadBundled<{ writeLog: typeof writeLog }>('../../src/core/util/logger.ts')
   const logger = recordLogs()
   copy.writeLog('error', 'from the copy')
   expect(logger.error.mock.calls).toEqual([['from the copy']])

@@ -2,7 +2,7 @@
 import type { BillingClientOptions } from 'billonce'
 import { checkoutWebhook } from 'billonce/checkout'
 import { expect, test, vi } from 'vitest'
-import { DAY_MS } from '../../src/core/model/time.ts'
+import { DAY_MS } from '../../src/core/util/time.ts'
 import { openShopAt } from '../backend/checkout/dialects/provider-shop.ts'
 import { openShop } from '../backend/checkout/shop.ts'
 import { loseResponse } from '../support/providers/index.ts'

@@ -5,7 +5,7 @@ import { findAlerts } from 'billonce/admin'
 import { checkServer } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
-import { DAY_MS } from '../../src/core/model/time.ts'
+import { DAY_MS } from '../../src/core/util/time.ts'
 import { advanceTime, coffee, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()

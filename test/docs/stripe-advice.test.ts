@@ -2,7 +2,7 @@
 import { memoryJournal } from 'billonce'
 import type { StripePaymentsOptions } from 'billonce/stripe'
 import { expect, test, vi } from 'vitest'
-import { DAY_MS, MINUTE_MS } from '../../src/core/model/time.ts'
+import { DAY_MS, MINUTE_MS } from '../../src/core/util/time.ts'
 import { chairs, openShop, order } from '../addons/stripe/shop.ts'
 import type { Shop } from '../addons/stripe/shop.ts'
 import { settled, virtualTime } from '../support/world.ts'

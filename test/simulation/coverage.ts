@@ -1,7 +1,7 @@
 /** Counts the faults, states and reasons that occurred. A run proves nothing about those it never reached. */
 import type { BillingEvent } from 'billonce'
-import { ENTRY_STATES } from '../../src/core/model/entry.ts'
-import type { PendingReason, SendingReason, UnknownReason } from '../../src/core/model/entry.ts'
+import { ENTRY_STATES } from '../../src/core/model/entry/entry.ts'
+import type { PendingReason, SendingReason, UnknownReason } from '../../src/core/model/entry/entry.ts'
 import { HANDLER_FAULTS } from './handlers.ts'
 import { JOURNAL_FAULTS } from './journal.ts'
 import { NETWORK_FAULTS, SERVER_FAULTS } from './network.ts'

@@ -7,7 +7,7 @@ import { journalHealth, listEntries, prune, reconcile, recordEvidence, retryReje
 import { CountFailedError, meter } from 'billonce/meter'
 import type { Meter } from 'billonce/meter'
 import { enqueueIn } from 'billonce/postgres'
-import { isDeliverable } from '../../src/core/model/entry.ts'
+import { isDeliverable } from '../../src/core/model/entry/entry.ts'
 import { Transaction } from './journal.ts'
 import { buildReceipt } from './network.ts'
 import { describe } from './plan.ts'

@@ -4,8 +4,8 @@
  */
 import { standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
-import { getKeyExpiryMs, isInDoubt } from '../../src/core/model/entry.ts'
-import type { JournalEntry } from '../../src/core/model/entry.ts'
+import { getKeyExpiryMs, isInDoubt } from '../../src/core/model/entry/entry.ts'
+import type { JournalEntry } from '../../src/core/model/entry/entry.ts'
 import { seeded } from '../support/seeded.ts'
 import { Handlers } from './handlers.ts'
 import { Disk } from './journal.ts'

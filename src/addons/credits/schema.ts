@@ -1,10 +1,10 @@
 /** The ledger's tables, and the statements that every call runs on them. Each statement serves many accounts at once. */
-import { buildProceduresDdl } from '../../backend/postgres/procedures.ts'
-import type { Procedure } from '../../backend/postgres/procedures.ts'
-import { buildMigrationScript, qualifyName, readTableNames } from '../../backend/postgres/schema.ts'
-import type { Migration, PostgresJournalPlace, TableNames } from '../../backend/postgres/schema.ts'
-import { NOW_MS, SETUP_CONDITION } from '../../backend/postgres/statements.ts'
-import { HAS_MARK } from '../../backend/postgres/transaction-mark.ts'
+import { buildProceduresDdl } from '../../backend/postgres/sql/procedures.ts'
+import type { Procedure } from '../../backend/postgres/sql/procedures.ts'
+import { buildMigrationScript, qualifyName, readTableNames } from '../../backend/postgres/sql/schema.ts'
+import type { Migration, PostgresJournalPlace, TableNames } from '../../backend/postgres/sql/schema.ts'
+import { NOW_MS, SETUP_CONDITION } from '../../backend/postgres/sql/statements.ts'
+import { HAS_MARK } from '../../backend/postgres/transaction/transaction-mark.ts'
 
 /** Each statement takes its rows as JSON, and returns JSON in the column `result`. */
 export interface LedgerStatements {

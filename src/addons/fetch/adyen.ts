@@ -1,8 +1,8 @@
 /**
  * Adyen's SDK takes an HTTP client instead of a `fetch`. This implements `ClientInterface` of @adyen/api-library 32.
  */
-import { parseReceived } from '../../core/model/parse-json.ts'
-import { isJsonObject } from '../../core/model/json.ts'
+import { parseReceived } from '../../core/util/parse-json.ts'
+import { isJsonObject } from '../../core/util/json.ts'
 
 /** The second argument of Adyen's `Client`. */
 export interface AdyenHttpClient {

@@ -2,11 +2,11 @@
 import { applyEvidence } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
 import { BillingError } from '../../core/errors.ts'
-import { isDeliverable, isWindowOver } from '../../core/model/entry.ts'
-import { advance } from '../../core/model/transitions.ts'
-import type { EntryEvent } from '../../core/model/entry-event.ts'
-import { parseReceived } from '../../core/model/parse-json.ts'
-import { isJsonObject } from '../../core/model/json.ts'
+import { isDeliverable, isWindowOver } from '../../core/model/entry/entry.ts'
+import { advance } from '../../core/model/entry/transitions.ts'
+import type { EntryEvent } from '../../core/model/entry/entry-event.ts'
+import { parseReceived } from '../../core/util/parse-json.ts'
+import { isJsonObject } from '../../core/util/json.ts'
 
 /**
  * Stops retrying the write with this key, and only then sends the cancel request. If the cancel request went first, a

@@ -1,6 +1,6 @@
 /** What orders, refunds and renewals implement, so that a background run can check them. */
 import type { Journal } from '../../core/journal/journal.ts'
-import type { JournalEntry } from '../../core/model/entry.ts'
+import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import type { Poll, Waiting } from './schedule.ts'
 
 /** One kind of background work, such as the orders of a scope. */

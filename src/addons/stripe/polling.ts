@@ -1,7 +1,7 @@
 /** How long a call keeps retrying requests to Stripe. */
 import { exponentialMs } from '../../core/backoff.ts'
 import type { Journal } from '../../core/journal/journal.ts'
-import { HOUR_MS } from '../../core/model/time.ts'
+import { HOUR_MS } from '../../core/util/time.ts'
 import { retryUntilDone } from '../../core/retry.ts'
 
 /**

@@ -1,9 +1,9 @@
 /** Entries that are not operations, but hold what a scope has to remember: its callbacks, its sweep and its grants. */
 import { Journal } from '../../core/journal/journal.ts'
-import { getEntryBase } from '../../core/model/entry.ts'
-import type { JournalEntry } from '../../core/model/entry.ts'
-import type { JsonObject, JsonValue } from '../../core/model/json.ts'
-import { readOperationId } from '../../core/model/key.ts'
+import { getEntryBase } from '../../core/model/entry/entry.ts'
+import type { JournalEntry } from '../../core/model/entry/entry.ts'
+import type { JsonObject, JsonValue } from '../../core/util/json.ts'
+import { readOperationId } from '../../core/model/operation/key.ts'
 import { createEntry, REGISTRY_ENDPOINT } from './entry.ts'
 
 /** The journal of the same store and scope, for another endpoint. */

@@ -1,6 +1,6 @@
 /** When an open order or refund is next checked in the background, and in which order. All functions here are pure. */
-import type { EntryNotes, JournalEntry } from '../../core/model/entry.ts'
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../core/model/time.ts'
+import type { EntryNotes, JournalEntry } from '../../core/model/entry/entry.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../core/util/time.ts'
 
 /** Owed work that has failed for longer loses its priority, so that it cannot starve the polls. */
 const MAX_PRIORITY_MS = 15 * MINUTE_MS

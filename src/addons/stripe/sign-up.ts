@@ -5,12 +5,12 @@
  * Concurrent calls need no lock. They choose the same order, which has only one payable session, and they move on from
  * an order only once it is paid or closed, which is permanent.
  */
-import { assertObject } from '../../core/model/option-readers.ts'
+import { assertObject } from '../../core/util/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
-import type { JsonValue } from '../../core/model/json.ts'
-import { readOperationId } from '../../core/model/key.ts'
-import { MINUTE_MS } from '../../core/model/time.ts'
+import type { JsonValue } from '../../core/util/json.ts'
+import { readOperationId } from '../../core/model/operation/key.ts'
+import { MINUTE_MS } from '../../core/util/time.ts'
 import { SUBSCRIPTION_UNPAID } from './answer.ts'
 import type { EmbeddedSignUpAnswer, SignUpAnswer, Subscription } from './answer.ts'
 import { SecretKeyError } from './api/api.ts'

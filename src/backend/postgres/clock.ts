@@ -3,8 +3,8 @@
  * compared across machines, whose own clocks differ.
  */
 import type { JournalClock } from '../../core/journal/store.ts'
-import { NOW_MS } from './statements.ts'
-import type { Query } from './pool.ts'
+import { NOW_MS } from './sql/statements.ts'
+import type { Query } from './connection/pool.ts'
 
 const RESYNC_MS = 30_000
 

@@ -1,10 +1,10 @@
 /** Leases each entry that is waiting to be sent (`pending` or `sending`) to one worker process. */
 import { getProcessOwner, isProcessGone, loadBuiltin } from '../../core/journal/process-owner.ts'
 import type { Page, Taking } from '../../core/journal/store.ts'
-import { decodeRowPage, readCursor } from './rows.ts'
-import { toPlaceId } from './statements.ts'
-import type { Statements } from './statements.ts'
-import type { Query } from './pool.ts'
+import { decodeRowPage, readCursor } from './sql/rows.ts'
+import { toPlaceId } from './sql/statements.ts'
+import type { Statements } from './sql/statements.ts'
+import type { Query } from './connection/pool.ts'
 
 export type RunQueries = <Answer>(run: (query: Query) => Promise<Answer>) => Promise<Answer>
 interface EndpointScope {

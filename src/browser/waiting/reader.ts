@@ -2,8 +2,8 @@
 import { readRevisions, skipIfUnreadable } from '../../admin/source.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { Cursor, Page } from '../../core/journal/store.ts'
-import { FINAL_STATES, isFinal, OPEN_STATES } from '../../core/model/entry.ts'
-import type { JournalEntry } from '../../core/model/entry.ts'
+import { FINAL_STATES, isFinal, OPEN_STATES } from '../../core/model/entry/entry.ts'
+import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import type { WaitingList } from './list.ts'
 import { decideStatus } from './status.ts'
 

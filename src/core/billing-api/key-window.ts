@@ -1,5 +1,5 @@
 /** How long an idempotency key may be resent. After that the server may have forgotten it, and would bill again. */
-import { HOUR_MS } from '../model/time.ts'
+import { HOUR_MS } from '../util/time.ts'
 import type { Dialect } from './dialect.ts'
 
 /** Assumed for servers that do not publish how long they remember a key. */

@@ -1,9 +1,9 @@
 /** Pauses background look-ups after a checkout's request got a 429, because paying customers share the provider's limit. */
-import { isCheckoutTry } from '../model/checkout-try.ts'
-import type { JournalEntry } from '../model/entry.ts'
-import { parseRetryAfterMs } from '../model/reply.ts'
-import type { HttpReply } from '../model/reply.ts'
-import { MINUTE_MS } from '../model/time.ts'
+import { isCheckoutTry } from '../model/entry/checkout-try.ts'
+import type { JournalEntry } from '../model/entry/entry.ts'
+import { parseRetryAfterMs } from '../model/response/reply.ts'
+import type { HttpReply } from '../model/response/reply.ts'
+import { MINUTE_MS } from '../util/time.ts'
 import type { Clock } from '../runtime.ts'
 
 const MIN_PAUSE_MS = 1000

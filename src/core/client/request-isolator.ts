@@ -7,7 +7,7 @@
 import { InvalidInputError } from '../errors.ts'
 import { canSkipResting } from '../journal/list-filter.ts'
 import type { JournalStore } from '../journal/store.ts'
-import { MINUTE_MS } from '../model/time.ts'
+import { MINUTE_MS } from '../util/time.ts'
 import type { CloseOptions } from './api.ts'
 import type { WaitUntil } from './options.ts'
 

@@ -3,8 +3,8 @@
  * memory. That is safe only because the page's backend deduplicates by order.
  */
 import { raceTimeout } from '../async.ts'
-import type { JournalEntry } from '../model/entry.ts'
-import type { OperationName } from '../model/key.ts'
+import type { JournalEntry } from '../model/entry/entry.ts'
+import type { OperationName } from '../model/operation/key.ts'
 import { isUnchangedSinceRead } from './store.ts'
 import type { JournalStore } from './store.ts'
 

@@ -1,6 +1,6 @@
 /** What `sqlJournal` and `mongoJournal` share. Both use the application's own connection, without transactions. */
 import { JournalUnavailableError } from '../errors.ts'
-import type { JournalEntry } from '../model/entry.ts'
+import type { JournalEntry } from '../model/entry/entry.ts'
 
 let processOwner: string | undefined
 

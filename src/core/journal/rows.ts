@@ -1,6 +1,6 @@
 /** Row and cursor helpers shared by the journals that store entries in a database. */
 import { InvalidInputError, JournalUnavailableError } from '../errors.ts'
-import type { JournalEntry } from '../model/entry.ts'
+import type { JournalEntry } from '../model/entry/entry.ts'
 import type { Cursor, Page } from './store.ts'
 
 /** Decodes the rows of a page. Unreadable rows are counted and skipped. */

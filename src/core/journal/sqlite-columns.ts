@@ -2,7 +2,7 @@
  * The SQL that the journals in sqlite/ and sql/ share. It is outside sqlite/, because the build bundles the worker
  * thread's modules in that folder into one string and deletes their files.
  */
-import { OPEN_STATES } from '../model/entry.ts'
+import { OPEN_STATES } from '../model/entry/entry.ts'
 import { buildFlaggedConditions, PAID_STATES } from './flagged.ts'
 import type { FlaggedConditions } from './flagged.ts'
 

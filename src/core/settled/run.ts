@@ -1,5 +1,5 @@
 /** The state of one run of an `onSettled` handler, which calls, passes and `start()` wait for. */
-import type { OperationName } from '../model/key.ts'
+import type { OperationName } from '../model/operation/key.ts'
 
 /** A run of an operation's handler, from when it is queued. It may find that nothing is due. */
 export class Run {

@@ -8,8 +8,8 @@ import { stripePayments } from 'billonce/stripe'
 import type { Order, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe, StripeOptions } from 'billonce/testing/stripe'
-import { advance } from '../../../src/core/model/transitions.ts'
-import type { Evidence } from '../../../src/core/model/evidence.ts'
+import { advance } from '../../../src/core/model/entry/transitions.ts'
+import type { Evidence } from '../../../src/core/model/response/evidence.ts'
 
 export const chairs = { amount: 5000, currency: 'eur' } as const
 export const order = { operationId: 'order-991' } as const

@@ -2,7 +2,7 @@
 import pg from 'pg'
 import { afterAll, beforeAll, describe, test, vi } from 'vitest'
 import { postgresJournal } from '../../../src/backend/postgres/journal.ts'
-import { toKeyId } from '../../../src/backend/postgres/statements.ts'
+import { toKeyId } from '../../../src/backend/postgres/sql/statements.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'

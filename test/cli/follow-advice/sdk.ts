@@ -4,7 +4,7 @@ import { savedFailure, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { onTestFinished } from 'vitest'
-import { DAY_MS, HOUR_MS } from '../../../src/core/model/time.ts'
+import { DAY_MS, HOUR_MS } from '../../../src/core/util/time.ts'
 import { defineRows, openJournalFile, ORDER, travel } from './row.ts'
 import type { Step } from './row.ts'
 

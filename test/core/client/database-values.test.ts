@@ -1,7 +1,7 @@
 /** Parameters as a database row has them: empty columns and long decimals. */
 import { jsonWrite } from 'billonce'
 import { expect, test } from 'vitest'
-import { readOperation } from '../../../src/core/model/operation.ts'
+import { readOperation } from '../../../src/core/model/operation/operation.ts'
 import { meter } from '../../../src/usage/meter.ts'
 import { coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 

@@ -2,7 +2,7 @@
 import { memoryJournal } from 'billonce'
 import { prune, recordEvidence } from 'billonce/admin'
 import { describe, expect, test } from 'vitest'
-import type { JournalEntry } from '../../../src/core/model/entry.ts'
+import type { JournalEntry } from '../../../src/core/model/entry/entry.ts'
 import { decodeEntry, encodeEntry } from '../../../src/core/journal/codec.ts'
 import { SAMPLE_STATES, sampleEntry } from '../../../src/testing/store-suite.ts'
 import { BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'

@@ -3,7 +3,7 @@ import { findAlerts, reconcile } from 'billonce/admin'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { expect, onTestFinished, test } from 'vitest'
 import { canSkipResting, markSkipsResting } from '../../../src/core/journal/list-filter.ts'
-import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/model/time.ts'
+import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../../src/core/util/time.ts'
 import { createSessionBuilder, ignoreBackoffHint, openShop } from '../../support/backoff-shop.ts'
 import type { Session } from '../../support/backoff-shop.ts'
 

@@ -1,8 +1,8 @@
 /** The rules that choose an entry's next action, in order of precedence. */
 import { expect, test } from 'vitest'
-import type { JournalEntry } from '../../../src/core/model/entry.ts'
-import { decideNextAction } from '../../../src/core/model/next-action.ts'
-import type { Situation } from '../../../src/core/model/next-action.ts'
+import type { JournalEntry } from '../../../src/core/model/entry/entry.ts'
+import { decideNextAction } from '../../../src/core/model/decisions/next-action.ts'
+import type { Situation } from '../../../src/core/model/decisions/next-action.ts'
 import { after, began, canceled, HOUR_MS, named, NAMED_AT_MS, replied } from './fixtures.ts'
 
 const NOW_MS = NAMED_AT_MS + 60_000

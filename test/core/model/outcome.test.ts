@@ -1,11 +1,11 @@
 /** The outcome for each entry state, and the data that error messages must not leak. */
 import { describe, expect, test } from 'vitest'
 import { OperationConflictError } from '../../../src/core/errors.ts'
-import type { JournalEntry } from '../../../src/core/model/entry.ts'
-import type { EntryEvent } from '../../../src/core/model/entry-event.ts'
-import { decideOpening } from '../../../src/core/model/opening.ts'
-import { toOutcome, toQueuedOutcome, unwrap } from '../../../src/core/model/outcome.ts'
-import type { Outcome, OutcomeContext } from '../../../src/core/model/outcome.ts'
+import type { JournalEntry } from '../../../src/core/model/entry/entry.ts'
+import type { EntryEvent } from '../../../src/core/model/entry/entry-event.ts'
+import { decideOpening } from '../../../src/core/model/decisions/opening.ts'
+import { toOutcome, toQueuedOutcome, unwrap } from '../../../src/core/model/outcome/outcome.ts'
+import type { Outcome, OutcomeContext } from '../../../src/core/model/outcome/outcome.ts'
 import {
   after,
   began,

@@ -1,7 +1,7 @@
 /** How the status strings of payment APIs are interpreted, in any case and with any separator. */
 import { describe, expect, test } from 'vitest'
-import { interpretStatus } from '../../../src/core/model/receipt-status.ts'
-import type { StatusMeaning } from '../../../src/core/model/receipt-status.ts'
+import { interpretStatus } from '../../../src/core/model/response/receipt-status.ts'
+import type { StatusMeaning } from '../../../src/core/model/response/receipt-status.ts'
 
 /** The statuses that each provider documents, in its own spelling. */
 const PROVIDERS: Readonly<Record<string, Readonly<Partial<Record<StatusMeaning, string>>>>> = {

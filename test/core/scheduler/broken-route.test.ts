@@ -1,7 +1,7 @@
 /** While one route or a few customers get 502, a backoff goes on with the other writes. */
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
-import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { MINUTE_MS } from '../../../src/core/util/time.ts'
 import { advanceTime, coffee, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()

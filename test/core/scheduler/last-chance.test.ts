@@ -1,6 +1,6 @@
 import { status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { MINUTE_MS } from '../../../src/core/util/time.ts'
 import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()

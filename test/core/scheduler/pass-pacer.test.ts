@@ -5,7 +5,7 @@ import { retryAll } from 'billonce/admin'
 import { createTenants } from 'billonce/tenants'
 import type { Tenants } from 'billonce/tenants'
 import { describe, expect, test } from 'vitest'
-import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { MINUTE_MS } from '../../../src/core/util/time.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { HOUR_MS } from '../../../src/core/model/time.ts'
+import { HOUR_MS } from '../../../src/core/util/time.ts'
 import { ScanSchedule } from '../../../src/core/scheduler/background/scan-schedule.ts'
 
 test.each([

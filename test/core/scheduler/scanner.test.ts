@@ -1,7 +1,7 @@
 import { memoryJournal } from 'billonce'
 import { expect, test, vi } from 'vitest'
 import { getPageSize } from '../../../src/core/journal/journal.ts'
-import { MINUTE_MS } from '../../../src/core/model/time.ts'
+import { MINUTE_MS } from '../../../src/core/util/time.ts'
 import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()

@@ -1,8 +1,8 @@
 /** What must never happen. Each check is named after its fault, and returns `true` if it finds it. */
-import { isDeliverable, isFinal, isOpen } from '../../../src/core/model/entry.ts'
-import type { Evidence } from '../../../src/core/model/evidence.ts'
-import { decideOpening } from '../../../src/core/model/opening.ts'
-import type { Verdict } from '../../../src/core/model/verdict.ts'
+import { isDeliverable, isFinal, isOpen } from '../../../src/core/model/entry/entry.ts'
+import type { Evidence } from '../../../src/core/model/response/evidence.ts'
+import { decideOpening } from '../../../src/core/model/decisions/opening.ts'
+import type { Verdict } from '../../../src/core/model/response/verdict.ts'
 import { toFinding, toWebhook } from './servers.ts'
 import { hasDecision, isClosedSession, PAUSE_MS, storeEvidence, storeResponse } from './state.ts'
 import type { State } from './state.ts'

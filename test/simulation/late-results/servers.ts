@@ -1,6 +1,6 @@
 /** The servers of the search. Each tells the truth, and never has two live payments under one key. */
-import type { Finding } from '../../../src/core/model/evidence.ts'
-import type { Verdict } from '../../../src/core/model/verdict.ts'
+import type { Finding } from '../../../src/core/model/response/evidence.ts'
+import type { Verdict } from '../../../src/core/model/response/verdict.ts'
 import { draft } from '../../core/model/fixtures.ts'
 
 export interface Server {

@@ -1,18 +1,18 @@
 /** One moment in the life of a charge: its entry, the server's payments, and the results that are still on their way. */
-import { SESSION_FIELD, TRY_FIELD } from '../../../src/core/model/checkout-try.ts'
-import type { EntryEvent } from '../../../src/core/model/entry-event.ts'
-import type { JournalEntry } from '../../../src/core/model/entry.ts'
-import type { Evidence } from '../../../src/core/model/evidence.ts'
+import { SESSION_FIELD, TRY_FIELD } from '../../../src/core/model/entry/checkout-try.ts'
+import type { EntryEvent } from '../../../src/core/model/entry/entry-event.ts'
+import type { JournalEntry } from '../../../src/core/model/entry/entry.ts'
+import type { Evidence } from '../../../src/core/model/response/evidence.ts'
 import {
   decideHandling,
   decideNextHandlerState,
   getOutcomeId,
   withHandlerState,
-} from '../../../src/core/model/handler-state.ts'
-import { judgeEvidence } from '../../../src/core/model/judgement.ts'
-import { MINUTE_MS } from '../../../src/core/model/time.ts'
-import { advance } from '../../../src/core/model/transitions.ts'
-import type { Verdict } from '../../../src/core/model/verdict.ts'
+} from '../../../src/core/model/entry/handler-state.ts'
+import { judgeEvidence } from '../../../src/core/model/decisions/judgement.ts'
+import { MINUTE_MS } from '../../../src/core/util/time.ts'
+import { advance } from '../../../src/core/model/entry/transitions.ts'
+import type { Verdict } from '../../../src/core/model/response/verdict.ts'
 import { named, NAMED_AT_MS, replied } from '../../core/model/fixtures.ts'
 import type { Payment, Server } from './servers.ts'
 

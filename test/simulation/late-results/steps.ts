@@ -1,7 +1,7 @@
 /** Everything that can happen next to a charge with up to two attempts. */
-import { isDeliverable, isOpen } from '../../../src/core/model/entry.ts'
-import type { Evidence } from '../../../src/core/model/evidence.ts'
-import type { Verdict } from '../../../src/core/model/verdict.ts'
+import { isDeliverable, isOpen } from '../../../src/core/model/entry/entry.ts'
+import type { Evidence } from '../../../src/core/model/response/evidence.ts'
+import type { Verdict } from '../../../src/core/model/response/verdict.ts'
 import { createId, FAILURE, holdsKey, respond, toFinding, toWebhook } from './servers.ts'
 import type { Payment } from './servers.ts'
 import { hasDecision, isAfterPause, isFrozen, PAUSE_MS, storeEvent, storeEvidence, storeResponse } from './state.ts'

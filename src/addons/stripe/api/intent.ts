@@ -2,11 +2,11 @@
  * Parses PaymentIntents and Stripe's responses about them. The PaymentIntent's current status decides the state of an
  * order. The response to a confirm request only says whether Stripe has tried this particular card.
  */
-import { parseReceived } from '../../../core/model/parse-json.ts'
-import { isJsonObject } from '../../../core/model/json.ts'
-import type { JsonObject, JsonValue } from '../../../core/model/json.ts'
-import { isMarkedReplay } from '../../../core/model/reply.ts'
-import type { Reply } from '../../../core/model/reply.ts'
+import { parseReceived } from '../../../core/util/parse-json.ts'
+import { isJsonObject } from '../../../core/util/json.ts'
+import type { JsonObject, JsonValue } from '../../../core/util/json.ts'
+import { isMarkedReplay } from '../../../core/model/response/reply.ts'
+import type { Reply } from '../../../core/model/response/reply.ts'
 import type { Answer, NewPayment, PaidSession } from '../answer.ts'
 import { getField, getString, toUnclear } from './response.ts'
 import type { Unclear } from './response.ts'

@@ -1,7 +1,7 @@
 /** Reads responses from Stripe, whose shape has not been checked yet. */
-import { isJsonObject } from '../../../core/model/json.ts'
-import type { JsonValue } from '../../../core/model/json.ts'
-import type { Reply } from '../../../core/model/reply.ts'
+import { isJsonObject } from '../../../core/util/json.ts'
+import type { JsonValue } from '../../../core/util/json.ts'
+import type { Reply } from '../../../core/model/response/reply.ts'
 
 export function getField(object: JsonValue | undefined, name: string): JsonValue | undefined {
   return isJsonObject(object) ? object[name] : undefined

@@ -2,9 +2,9 @@
  * Parses Checkout Sessions. The state machine of an order sees a session as an `Intent` that has the session's ID:
  * `requires_action` while it is open, and `canceled` once it can never be paid.
  */
-import { isJsonObject } from '../../../core/model/json.ts'
-import type { JsonValue } from '../../../core/model/json.ts'
-import { DAY_MS, HOUR_MS } from '../../../core/model/time.ts'
+import { isJsonObject } from '../../../core/util/json.ts'
+import type { JsonValue } from '../../../core/util/json.ts'
+import { DAY_MS, HOUR_MS } from '../../../core/util/time.ts'
 import { FREE_PAYMENT_ID } from '../answer.ts'
 import { INTENT_METADATA, parseMetadata } from './intent.ts'
 import type { Intent, SessionDetails } from './intent.ts'

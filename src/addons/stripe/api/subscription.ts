@@ -2,10 +2,10 @@
  * Checkout Sessions in the mode `subscription`. Such a session names no PaymentIntent, and its subscription and first
  * invoice exist only after the payment (https://docs.stripe.com/changelog/basil/2025-03-31/checkout-legacy-subscription-upgrade).
  */
-import { isJsonObject } from '../../../core/model/json.ts'
-import type { JsonValue } from '../../../core/model/json.ts'
-import type { OperationName } from '../../../core/model/key.ts'
-import { MINUTE_MS } from '../../../core/model/time.ts'
+import { isJsonObject } from '../../../core/util/json.ts'
+import type { JsonValue } from '../../../core/util/json.ts'
+import type { OperationName } from '../../../core/model/operation/key.ts'
+import { MINUTE_MS } from '../../../core/util/time.ts'
 import { SUBSCRIPTION_UNPAID } from '../answer.ts'
 import type { Subscription } from '../answer.ts'
 import { createdBetween, SecretKeyError } from './api.ts'

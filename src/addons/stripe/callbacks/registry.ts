@@ -3,7 +3,7 @@
  * would mark a payment as done, and the merchant's `onPaid` would never run for that payment.
  */
 import type { Journal } from '../../../core/journal/journal.ts'
-import type { JournalEntry } from '../../../core/model/entry.ts'
+import type { JournalEntry } from '../../../core/model/entry/entry.ts'
 import { REGISTRY_ENDPOINT } from '../entry.ts'
 import { encodeRecord, loadRecord, openEndpoint, trySave } from '../records.ts'
 

@@ -2,7 +2,7 @@
  * Decides when `onFailed` and `onExpired` may run. A merchant acts on them: it releases stock, or asks for the money in
  * another way. So they wait while the order can still be paid, and a new way to pay waits for them.
  */
-import { MINUTE_MS } from '../../../core/model/time.ts'
+import { MINUTE_MS } from '../../../core/util/time.ts'
 import { hasVoucherOut } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
 import { cancelIntent } from './cancel-intent.ts'

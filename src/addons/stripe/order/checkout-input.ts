@@ -1,9 +1,9 @@
 /** Validates the parameters of `payments.checkout`. */
-import { assertKnownOptions, assertObject } from '../../../core/model/option-readers.ts'
+import { assertKnownOptions, assertObject } from '../../../core/util/option-readers.ts'
 import { mustBe, throwInvalid } from '../../../core/errors.ts'
-import { isJsonObject } from '../../../core/model/json.ts'
-import { MINUTE_MS } from '../../../core/model/time.ts'
-import { parseObjectId } from '../../../core/model/identifiers.ts'
+import { isJsonObject } from '../../../core/util/json.ts'
+import { MINUTE_MS } from '../../../core/util/time.ts'
+import { parseObjectId } from '../../../core/model/operation/identifiers.ts'
 import { MAX_METADATA_KEYS } from '../entry.ts'
 import { encodeForm, readForm } from '../api/form.ts'
 import type { FormFields, FormValue } from '../api/form.ts'

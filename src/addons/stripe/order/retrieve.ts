@@ -1,5 +1,5 @@
 /** Fetches the current state of a PaymentIntent or a Checkout Session. A session can take several requests. */
-import { HOUR_MS, MINUTE_MS } from '../../../core/model/time.ts'
+import { HOUR_MS, MINUTE_MS } from '../../../core/util/time.ts'
 import { createdBetween, SEARCH_LAG_MS } from '../api/api.ts'
 import type { IntentRef, StripeApi } from '../api/api.ts'
 import { INTENTS_PATH, isSessionId, SESSIONS_PATH } from '../entry.ts'

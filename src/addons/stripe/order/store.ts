@@ -5,8 +5,8 @@
  */
 import { throwInvalid } from '../../../core/errors.ts'
 import type { Journal } from '../../../core/journal/journal.ts'
-import type { JournalEntry } from '../../../core/model/entry.ts'
-import { findMissingValue } from '../../../core/model/identifiers.ts'
+import type { JournalEntry } from '../../../core/model/entry/entry.ts'
+import { findMissingValue } from '../../../core/model/operation/identifiers.ts'
 import type { Payment } from '../answer.ts'
 import { ORDER_KIND } from '../entry.ts'
 import { addUnexpectedPayment, decodeRevision, encodeRevision, isIn } from './state.ts'

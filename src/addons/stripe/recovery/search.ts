@@ -1,7 +1,7 @@
 /** Searches Stripe for the PaymentIntents and Checkout Sessions of an order, as far as search-plan.ts has decided. */
-import { deriveKey } from '../../../core/model/key.ts'
-import type { OperationName } from '../../../core/model/key.ts'
-import { MINUTE_MS } from '../../../core/model/time.ts'
+import { deriveKey } from '../../../core/model/operation/key.ts'
+import type { OperationName } from '../../../core/model/operation/key.ts'
+import { MINUTE_MS } from '../../../core/util/time.ts'
 import type { Clock } from '../../../core/runtime.ts'
 import { createdBetween, SecretKeyError } from '../api/api.ts'
 import type { ListResult, StripeApi } from '../api/api.ts'

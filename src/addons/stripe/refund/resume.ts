@@ -1,6 +1,6 @@
 /** What a background run does for refunds and disputes. */
 import type { Journal } from '../../../core/journal/journal.ts'
-import type { JournalEntry } from '../../../core/model/entry.ts'
+import type { JournalEntry } from '../../../core/model/entry/entry.ts'
 import type { CallbackRunner } from '../callbacks/runner.ts'
 import { KEY_WINDOW_MS } from '../polling.ts'
 import type { CheckContext, Checker, CheckResult } from '../checker.ts'

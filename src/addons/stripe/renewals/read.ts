@@ -1,6 +1,6 @@
 /** Reads subscriptions, invoices and prices from Stripe. Each function throws unless the response is clear and complete. */
-import { isJsonObject } from '../../../core/model/json.ts'
-import type { JsonValue } from '../../../core/model/json.ts'
+import { isJsonObject } from '../../../core/util/json.ts'
+import type { JsonValue } from '../../../core/util/json.ts'
 import type { StripeApi } from '../api/api.ts'
 import { INTENT_METADATA, parseMetadata } from '../api/intent.ts'
 import { getField, getId, getString } from '../api/response.ts'

@@ -1,7 +1,7 @@
 /** Reads and writes the entries of state.ts. */
 import type { Journal } from '../../../core/journal/journal.ts'
-import type { JournalEntry } from '../../../core/model/entry.ts'
-import { readOperationId } from '../../../core/model/key.ts'
+import type { JournalEntry } from '../../../core/model/entry/entry.ts'
+import { readOperationId } from '../../../core/model/operation/key.ts'
 import { createEntry, REGISTRY_ENDPOINT } from '../entry.ts'
 import { encodeRecord, loadRecord, openEndpoint, toJson, trySave } from '../records.ts'
 import { decodeSweep, RENEWAL_KINDS, RENEWALS_ENDPOINT, SWEEP_ID } from './state.ts'

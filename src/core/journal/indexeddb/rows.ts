@@ -1,6 +1,6 @@
 /** Converts between entries and IndexedDB rows. */
-import { isDeliverable, isOpen } from '../../model/entry.ts'
-import type { EntryState, JournalEntry } from '../../model/entry.ts'
+import { isDeliverable, isOpen } from '../../model/entry/entry.ts'
+import type { EntryState, JournalEntry } from '../../model/entry/entry.ts'
 import { decodeEntry, encodeEntry } from '../codec.ts'
 
 /**

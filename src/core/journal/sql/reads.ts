@@ -3,8 +3,8 @@
  * their index, because the planner has no statistics, and would often prefer the order of the table.
  */
 import { InvalidInputError } from '../../errors.ts'
-import { isOpenState } from '../../model/entry.ts'
-import type { JournalEntry } from '../../model/entry.ts'
+import { isOpenState } from '../../model/entry/entry.ts'
+import type { JournalEntry } from '../../model/entry/entry.ts'
 import { decodeEntry } from '../codec.ts'
 import { decodeRows, readRowId } from '../rows.ts'
 import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'

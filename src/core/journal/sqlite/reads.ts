@@ -1,6 +1,6 @@
 /** The worker's read queries. */
 import type { SQLInputValue } from 'node:sqlite'
-import { isOpenState } from '../../model/entry.ts'
+import { isOpenState } from '../../model/entry/entry.ts'
 import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
 import { backUp } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'

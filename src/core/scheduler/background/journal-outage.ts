@@ -2,7 +2,7 @@
 import { JournalUnavailableError } from '../../errors.ts'
 import type { Journal } from '../../journal/journal.ts'
 import type { JournalStore } from '../../journal/store.ts'
-import { writeLog } from '../../model/logger.ts'
+import { writeLog } from '../../util/logger.ts'
 import { POLL_INTERVAL_MS } from './poll.ts'
 
 /** Reads can follow each other within a second, so two failures alone do not show an outage. */

@@ -1,6 +1,6 @@
 /** When background delivery reads the journal, and from which page. All times are monotonic. */
 import type { Cursor } from '../../journal/store.ts'
-import { HOUR_MS } from '../../model/time.ts'
+import { HOUR_MS } from '../../util/time.ts'
 import { getNextPollMs, MIN_POLL_INTERVAL_MS } from './poll.ts'
 
 /** A scan that leaves entries in the queue delays the next by this much for each, to bound the cost of a backlog. */

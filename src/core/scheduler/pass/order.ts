@@ -1,6 +1,6 @@
 /** The order of retries and of tenants, which lets a pass continue where the last one was cut off. */
-import { getWaitingSinceMs } from '../../model/entry.ts'
-import type { JournalEntry } from '../../model/entry.ts'
+import { getWaitingSinceMs } from '../../model/entry/entry.ts'
+import type { JournalEntry } from '../../model/entry/entry.ts'
 
 /** An attempt that took this long was sent and hung. A host that has cut the run off fails a request at once. */
 const MIN_HANG_MS = 1000

@@ -1,6 +1,6 @@
 /** Counts the entries of one pass by their result, and reports its progress. */
 import { callListener } from '../../events.ts'
-import type { DeliverableEntry, JournalEntry } from '../../model/entry.ts'
+import type { DeliverableEntry, JournalEntry } from '../../model/entry/entry.ts'
 import type { PassPlan } from './plan.ts'
 
 type Result = Exclude<JournalEntry['state'], DeliverableEntry['state']> | 'waiting' | 'failed'

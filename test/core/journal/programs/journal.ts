@@ -5,7 +5,7 @@
 import { existsSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import type { WorkerOptions } from 'node:worker_threads'
-import type { JournalEntry } from '../../../../src/core/model/entry.ts'
+import type { JournalEntry } from '../../../../src/core/model/entry/entry.ts'
 import { sqliteJournal } from '../../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../../src/testing/store-suite.ts'
 

@@ -4,7 +4,7 @@
  */
 import { writeSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { JournalEntry } from '../../../../src/core/model/entry.ts'
+import type { JournalEntry } from '../../../../src/core/model/entry/entry.ts'
 import { sqliteJournal } from '../../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry } from '../../../../src/testing/store-suite.ts'
 
