@@ -1,7 +1,7 @@
 /** An order gets one session, however often `checkout` is called and wherever the call is interrupted. */
 import { InvalidInputError } from 'billonce'
 import type { CheckoutParams } from 'billonce/stripe'
-import { loseResponse, savedFailure } from 'billonce/testing'
+import { loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
 import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../guarantees/actions.ts'
@@ -117,6 +117,15 @@ test('an order can still be paid after twelve Checkout Sessions expired in twelv
   shop.expectPaidOnce(5000)
   expect(shop.urls.size).toBe(13)
   expect(shop.shop.failed).toEqual([])
+})
+
+test('returns "checking" for an open session that Stripe returns without its URL', async () => {
+  const shop = new HostedShop()
+  const session = shop.stripe.session(await shop.open())
+  shop.stripe.faults.add(status(200, { kind: 'retrieve-session', body: { ...session, url: null } }))
+
+  expect(await shop.checkout()).toEqual({ status: 'checking' })
+  expect(shop.stripe.ledger.sessions).toHaveLength(1)
 })
 
 test('limits an order to ten Checkout Sessions a day', async () => {

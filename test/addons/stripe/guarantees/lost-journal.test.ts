@@ -332,3 +332,47 @@ test('cancel() searches before it closes an order whose debit a backup has as pr
   const entries = await journal.history({ scope: 'shop/test', kind: 'stripe-payment', operationId: ID })
   expect(entries.map(({ state }) => state)).not.toContain('canceled')
 })
+
+test("cancels a paid order's other PaymentIntent that the journal lacks, if it waits for 3-D Secure", async () => {
+  const shop = openOldShop()
+  await postCharge(shop, THREE_D_SECURE)
+  const { metadata } = shop.stripe.intent(lastIntent(shop))
+  shop.stripe.answerCheck(lastIntent(shop), 'yes')
+  await getState(shop)
+  const body = new URLSearchParams({
+    amount: '5000',
+    currency: 'eur',
+    confirm: 'true',
+    payment_method: THREE_D_SECURE,
+    return_url: 'https://shop.example/thanks',
+  })
+  for (const [name, value] of Object.entries(metadata)) body.set(`metadata[${name}]`, value)
+  const headers = { authorization: 'Bearer sk_test_1' }
+  await shop.stripe.fetch('https://api.stripe.com/v1/payment_intents', { method: 'POST', headers, body })
+
+  await sendWebhook(shop, 'payment_intent.requires_action')
+
+  expect(shop.stripe.intent(lastIntent(shop)).status).toBe('canceled')
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
+
+test("finds a payment on the second page of Stripe's search", async () => {
+  const shop = openShop()
+  await postCharge(shop, VISA)
+  await advanceTime(3 * DAY_MS)
+  shop.payments = shop.newBackend({
+    journal: memoryJournal(),
+    async fetch(input, init) {
+      const request = new Request(input, init)
+      const url = new URL(request.url)
+      if (!url.pathname.endsWith('/search')) return await shop.stripe.fetch(request)
+      if (url.searchParams.get('page') !== 'two') return Response.json({ data: [], has_more: true, next_page: 'two' })
+
+      url.searchParams.delete('page')
+      return await shop.stripe.fetch(url, { headers: request.headers })
+    },
+  })
+
+  expect(await postCharge(shop, VISA)).toBe('succeeded')
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
