@@ -112,6 +112,27 @@ describe('a call whose credits are held', () => {
   })
 })
 
+test('a call gives up after ten seconds if other calls keep taking the credits first', async () => {
+  const { credits } = await setUp()
+  const hold: typeof credits.hold = async (account, amount, options) => {
+    const rival = expectHeld(await credits.hold(account, 99_900, { operationId: crypto.randomUUID() }))
+    const result = await credits.hold(account, amount, options)
+    await sleep(4000)
+    await rival.settle(0)
+    return result
+  }
+  const { bill, getSpent } = await openAccount({ ...credits, hold })
+  const model = generating(finish(1, 1))
+  const onEnd = vi.fn<(end: unknown) => void>()
+
+  bill(model).doGenerate({ prompt: [] }).then(onEnd, onEnd)
+  await advance(15_000)
+
+  expect(onEnd.mock.calls).toMatchObject([[{ code: 'ERR_INSUFFICIENT_CREDITS', balance: 100, required: 1024 }]])
+  expect(model.doGenerateCalls).toEqual([])
+  expect(await getSpent()).toBe(0)
+})
+
 test('no call starts while the ledger is down', async () => {
   const { bill, startOutage } = await setUp()
   const model = generating(finish(130, 7))

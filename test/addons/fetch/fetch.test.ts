@@ -346,3 +346,67 @@ test.each([
   await pay()
   expect(charges).toHaveLength(1)
 })
+
+test.each([
+  [302, { result: 'unclear', why: 'redirect' }],
+  [400, { result: 'unclear', why: 'unreadable-refusal' }],
+  [404, { result: 'not-accepted' }],
+])("does not take a proxy's %i page for a rejection", async (httpStatus, attempt) => {
+  const headers = { 'content-type': 'text/html', location: 'https://stripe.test/login' }
+  const { pay, journal, charges } = setUp([status(httpStatus, { ...first, headers, body: '<html></html>' })], once)
+
+  await expect(pay()).rejects.toThrow(Error)
+
+  expect((await journal.get('sdk:stripe', key))?.attempts).toMatchObject([attempt])
+
+  await pay()
+
+  expect(charges).toHaveLength(1)
+})
+
+test('names a stored failure as the cause of an unknown outcome', async () => {
+  const { pay, charges } = setUp([savedFailure(500, { kind: 'create' })])
+
+  await expect(pay()).rejects.toThrow('the provider has stored a failure under the key')
+
+  expect(charges).toHaveLength(0)
+})
+
+test('passes on a request without a method as a GET', async () => {
+  const { fetch, requests, events } = setUp()
+
+  await fetch('https://stripe.test/v1/payment_intents', { headers: { ...credentials, 'idempotency-key': key } })
+
+  expect(requests).toMatchObject([{ method: 'GET' }])
+  expect(events).toEqual([])
+})
+
+test("marks a stored response with the provider's own replay header", async () => {
+  const api = { ...stripeApi({ baseUrl: 'https://stripe.test' }), replayHeader: 'X-Replayed' }
+  const { pay, charges } = setUp([], { api })
+  await pay()
+
+  const { lastResponse } = await pay()
+
+  expect(new Headers(lastResponse.headers).get('x-replayed')).toBe('true')
+  expect(charges).toHaveLength(1)
+})
+
+test('a running call does not resend a lost request after a request to cancel it', async () => {
+  const fake = createStripe()
+  const send = vi.fn<typeof globalThis.fetch>(fake.fetch)
+  const cancelByKey = { path: 'v1/cancel', writePath: 'v1/payment_intents' }
+  const api = { ...stripeApi({ baseUrl: 'https://stripe.test' }), cancelByKey }
+  const { pay, fetch } = setUp([], { api, fetch: send })
+  send.mockImplementationOnce(async () => {
+    await fetch('https://stripe.test/v1/cancel', {
+      method: 'POST',
+      headers: { ...credentials, 'idempotency-key': key },
+    })
+    throw new TypeError('fetch failed')
+  })
+
+  await expect(pay()).rejects.toThrow('a request to cancel it was made')
+
+  expect(fake.ledger.charges).toHaveLength(0)
+})
