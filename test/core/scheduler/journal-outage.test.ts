@@ -6,6 +6,7 @@ import { status } from 'billonce/testing'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, BASE_URL, settled, setUp, virtualTime } from '../../support/world.ts'
+import { interceptJournal } from '../delivery/fault-injection.ts'
 
 const MINUTE_MS = 60_000
 const SCOPES = ['a/test', 'b/test', 'c/test']
@@ -134,4 +135,10 @@ test('the log names the settings that a blocked pg pool lacks', async () => {
 
   await advanceTime(5 * MINUTE_MS)
   expect(lines).toEqual([expect.stringContaining('connectionTimeoutMillis')])
+})
+
+test('resume() throws if the journal does not respond within timeLimitMs', async () => {
+  const { billing } = setUp({ journal: interceptJournal(memoryJournal(), hang) })
+
+  await expect(settled(billing.resume({ timeLimitMs: 2000 }))).rejects.toThrow('did not respond within timeLimitMs')
 })

@@ -7,7 +7,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createTenants } from 'billonce/tenants'
 import { delay, status } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
-import { advanceTime, BASE_URL, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 import { byAda, declined, fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'
 import { signedOut, sleep, withoutHandler } from './shop.ts'
@@ -383,6 +383,24 @@ describe('one client at a time', () => {
     expect(shop.handled).toEqual(['order-1 succeeded'])
   })
 
+  test('and none starts if the lease has been taken over before its write is confirmed', async () => {
+    const { billing, anotherClient, shop, journal } = setUpShop()
+    shop.work = fail
+    await settled(billing.charge(coffee, order))
+    shop.work = () => sleep(3000)
+    const slow = interceptJournal(journal, ({ method }, run) =>
+      method === 'replace' ? run().then((result) => sleep(1000).then(() => result)) : run(),
+    )
+    const resuming = anotherClient({ journal: slow }).resume()
+    await advanceTime(500)
+
+    await settled(anotherClient({ journal: { ...journal, isGone: () => Promise.resolve(true) } }).resume())
+    await settled(resuming)
+
+    expect(shop.handled).toEqual(['order-1 succeeded'])
+    expect(shop.mostRunning).toBe(1)
+  })
+
   test.each([
     ['at once if its holder is gone', true, 0],
     ['otherwise when it has expired', false, 90_000],
@@ -670,4 +688,24 @@ test.each(['start', 'resume'] as const)('tenants.%s() visits scopes that have on
   await settled(tenants.close())
   await advanceTime(0)
   expect(vi.getTimerCount()).toBe(0)
+})
+
+test.each([
+  ['fails', () => Promise.reject(createJournalError())],
+  ['hangs', hang],
+])('a canceled call returns its outcome if the journal %s after the handler', async (_, fault) => {
+  const { anotherClient, fakeApi, shop, journal } = setUpShop()
+  shop.work = () => sleep(1000)
+  const billing = anotherClient({
+    journal: interceptJournal(journal, ({ method }, run) =>
+      method === 'get' && shop.handled.length > 0 ? fault() : run(),
+    ),
+    credentials: () => sleep(2000).then(() => ({ scope: SCOPE, headers: {} })),
+  })
+
+  const outcome = await settled(billing.charge(coffee, { ...order, sendBeforeMs: 1000 }))
+
+  expect(outcome.status).toBe('canceled')
+  expect(shop.handled).toEqual(['order-1 canceled'])
+  expect(fakeApi.ledger.requests).toHaveLength(0)
 })
