@@ -28,6 +28,24 @@ async function byHand(shop: Shop, path: string, body: string): Promise<{ id: str
   }
 }
 
+test('reports no failure if a processing payment next needs 3-D Secure, and no other card was sent here', async () => {
+  const failed: string[] = []
+  const shop = openShop({ backend: { onFailed: (id: string) => void failed.push(id) } })
+  await press(shop, debit)
+  const intentId = lastIntent(shop)
+  shop.stripe.settle(intentId, 'failed')
+  await byHand(
+    shop,
+    `/${intentId}/confirm`,
+    'payment_method=pm_card_authenticationRequired&return_url=https://shop.test',
+  )
+
+  await settled(shop.payments.resume())
+
+  expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'requires-action' })
+  expect(failed).toEqual([])
+})
+
 test('retries onFailed for a debit that fails days later, and leaves the order payable', { tags: 'full' }, async () => {
   let failures = 2
   const failed: string[] = []
