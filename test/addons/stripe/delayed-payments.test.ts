@@ -1,5 +1,6 @@
 /** Callbacks for payments that take days to settle, and payment intents created before the shop adopted billonce. */
 import { expect, test } from 'vitest'
+import { decodeRevision, isOrderEntry } from '../../../src/addons/stripe/order/state.ts'
 import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
@@ -28,9 +29,8 @@ async function byHand(shop: Shop, path: string, body: string): Promise<{ id: str
   }
 }
 
-test('reports no failure if a processing payment next needs 3-D Secure, and no other card was sent here', async () => {
-  const failed: string[] = []
-  const shop = openShop({ backend: { onFailed: (id: string) => void failed.push(id) } })
+test('stores no failure if a processing payment next needs 3-D Secure, and no other card was sent here', async () => {
+  const shop = openShop({ backend: { onFailed() {} } })
   await press(shop, debit)
   const intentId = lastIntent(shop)
   shop.stripe.settle(intentId, 'failed')
@@ -42,8 +42,10 @@ test('reports no failure if a processing payment next needs 3-D Secure, and no o
 
   await settled(shop.payments.resume())
 
-  expect(await settled(shop.payments.find('order-991'))).toMatchObject({ status: 'requires-action' })
-  expect(failed).toEqual([])
+  // `onFailed` waits for the end of 3-D Secure, so only the journal shows whether it is due.
+  const { entries } = await shop.journal.list({}, 100)
+  const revisions = entries.filter(isOrderEntry).map(decodeRevision)
+  expect(revisions).toMatchObject([{ state: { phase: 'awaiting-action' }, failures: [] }])
 })
 
 test('retries onFailed for a debit that fails days later, and leaves the order payable', { tags: 'full' }, async () => {
