@@ -27,8 +27,12 @@ export const programs = {
 
   /** With default options. Each device has its own journal, an SQLite file that its next start finds again. */
   async billonce({ baseUrl, hasJob, ship, alert }: Context): Promise<void> {
-    const { createBillingClient } = await import('billonce')
+    const { createBillingClient, setLogger } = await import('billonce')
     const { findAlerts } = await import('billonce/admin')
+
+    // The table shows the alert, and its warning would be printed between two rows.
+    setLogger({ warn() {}, error: console.error })
+
     const billing = createBillingClient({
       baseUrl,
       scope: 'demo/test',
