@@ -289,6 +289,17 @@ test('completes a total of 0 without an intent, also after a decline', async () 
   expect(listEvents()).toEqual(['completed'])
 })
 
+test('expires a session after ten declines', async () => {
+  const { fake, create, listEvents } = setUp()
+  const { id } = await create()
+
+  for (let declines = 0; declines < 10; declines += 1) fake.paySession(id, 'pm_card_chargeDeclined')
+
+  expect(listEvents()).toEqual(['expired'])
+  expect(fake.paySession(id, 'pm_card_visa').status).toBe('closed')
+  expect(fake.ledger.charges).toEqual([])
+})
+
 describe('the hosted page', () => {
   test('shows a decline, then goes through 3-D Secure to the success URL', async () => {
     const { fake, create } = setUp()

@@ -1,7 +1,8 @@
 /** Accounts that are busy or slow, and objects that are rare at Stripe. */
 import { expect, test } from 'vitest'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
-import { DAY_MS, DEBIT, HOUR_MS, ID, VISA } from '../guarantees/actions.ts'
+import { DAY_MS, DEBIT, HOUR_MS, ID, lastIntent, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { createJournal } from '../simulation/database.ts'
 import { addTraffic, postToStripe } from '../simulation/traffic.ts'
 import { HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
 
@@ -60,24 +61,44 @@ test("expires the order's session when a duplicate session has a bank debit proc
   expect(shop.stripe.session(url).status).toBe('expired')
 })
 
-test('restore({ since }) reports a PaymentIntent with copied session metadata, and continues', async () => {
-  const shop = new HostedShop()
-  const since = new Date()
-
+/** Three days after the order was paid, the merchant's own code copies its metadata to a new PaymentIntent. */
+async function payAgainWithCopiedMetadata(shop: HostedShop, card: string): Promise<void> {
   const url = await shop.open()
   shop.pay(url)
   await shop.find()
   await advanceTime(3 * DAY_MS)
+
   const metadata = Object.entries(shop.stripe.sessionIntent(url)?.metadata ?? {})
-  const fields = { amount: '900', currency: 'eur', confirm: 'true', payment_method: VISA, return_url: 'https://a.test' }
+  const fields = { amount: '900', currency: 'eur', confirm: 'true', payment_method: card, return_url: 'https://a.test' }
   const body = new URLSearchParams([
     ...Object.entries(fields),
     ...metadata.map(([name, value]) => [`metadata[${name}]`, value]),
   ])
   await postToStripe(shop.stripe, 'payment_intents', body.toString())
+}
+
+test('restore({ since }) reports a PaymentIntent with copied session metadata, and continues', async () => {
+  const shop = new HostedShop()
+  const since = new Date()
+  await payAgainWithCopiedMetadata(shop, VISA)
+
   await settled(shop.payments.restore({ since }))
+
   expect(shop.paid).toHaveLength(1)
   expect(shop.shop.errors.map(String)).toEqual([expect.stringContaining('paid twice')])
+})
+
+test('after a lost journal, neither stores nor cancels an unpaid PaymentIntent with copied session metadata', async () => {
+  const shop = new HostedShop()
+  await payAgainWithCopiedMetadata(shop, THREE_D_SECURE)
+  shop.replaceJournal(createJournal())
+
+  const answer = await settled(shop.payments.find(ID))
+
+  const copyId = lastIntent(shop.shop)
+  expect(answer).toMatchObject({ status: 'paid' })
+  expect(JSON.stringify(await shop.journal.list({}, 100))).not.toContain(copyId)
+  expect(shop.stripe.intent(copyId).status).toBe('requires_action')
 })
 
 test('find() shows a payment at once, even if it was called a moment before the customer paid', async () => {

@@ -376,3 +376,23 @@ test("finds a payment on the second page of Stripe's search", async () => {
   expect(await postCharge(shop, VISA)).toBe('succeeded')
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
+
+test.each([400, 404])("charges nothing while the second page of Stripe's search gets a %i", async (httpStatus) => {
+  const shop = openShop()
+  await postCharge(shop, VISA)
+  await advanceTime(3 * DAY_MS)
+  shop.payments = shop.newBackend({
+    journal: memoryJournal(),
+    async fetch(input, init) {
+      const request = new Request(input, init)
+      const url = new URL(request.url)
+      if (!url.pathname.endsWith('/search')) return await shop.stripe.fetch(request)
+      if (url.searchParams.has('page')) return Response.json({ error: { type: 'api_error' } }, { status: httpStatus })
+
+      return Response.json({ data: [], has_more: true, next_page: 'two' })
+    },
+  })
+
+  expect(await postCharge(shop, VISA)).toBe('checking')
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+})
