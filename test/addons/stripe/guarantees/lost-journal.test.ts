@@ -356,43 +356,40 @@ test("cancels a paid order's other PaymentIntent that the journal lacks, if it w
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test("finds a payment on the second page of Stripe's search", async () => {
-  const shop = openShop()
-  await postCharge(shop, VISA)
-  await advanceTime(3 * DAY_MS)
-  shop.payments = shop.newBackend({
-    journal: memoryJournal(),
-    async fetch(input, init) {
-      const request = new Request(input, init)
-      const url = new URL(request.url)
-      if (!url.pathname.endsWith('/search')) return await shop.stripe.fetch(request)
-      if (url.searchParams.get('page') !== 'two') return Response.json({ data: [], has_more: true, next_page: 'two' })
+describe("a lost payment on the second page of Stripe's search", () => {
+  /** The first page is empty. The second has the payment, unless it fails with `errorStatus`. */
+  async function payAndLoseJournal(errorStatus?: number): Promise<Shop> {
+    const shop = openShop()
+    await postCharge(shop, VISA)
+    await advanceTime(3 * DAY_MS)
 
-      url.searchParams.delete('page')
-      return await shop.stripe.fetch(url, { headers: request.headers })
-    },
+    shop.payments = shop.newBackend({
+      journal: memoryJournal(),
+      async fetch(input, init) {
+        const request = new Request(input, init)
+        const url = new URL(request.url)
+        if (!url.pathname.endsWith('/search')) return await shop.stripe.fetch(request)
+        if (url.searchParams.get('page') !== 'two') return Response.json({ data: [], has_more: true, next_page: 'two' })
+        if (errorStatus) return Response.json({ error: { type: 'api_error' } }, { status: errorStatus })
+
+        url.searchParams.delete('page')
+        return await shop.stripe.fetch(url, { headers: request.headers })
+      },
+    })
+    return shop
+  }
+
+  test('is found', async () => {
+    const shop = await payAndLoseJournal()
+
+    expect(await postCharge(shop, VISA)).toBe('succeeded')
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  expect(await postCharge(shop, VISA)).toBe('succeeded')
-  expect(shop.stripe.ledger.charges).toHaveLength(1)
-})
+  test.each([400, 404])('is not charged again while that page gets a %i', async (errorStatus) => {
+    const shop = await payAndLoseJournal(errorStatus)
 
-test.each([400, 404])("charges nothing while the second page of Stripe's search gets a %i", async (httpStatus) => {
-  const shop = openShop()
-  await postCharge(shop, VISA)
-  await advanceTime(3 * DAY_MS)
-  shop.payments = shop.newBackend({
-    journal: memoryJournal(),
-    async fetch(input, init) {
-      const request = new Request(input, init)
-      const url = new URL(request.url)
-      if (!url.pathname.endsWith('/search')) return await shop.stripe.fetch(request)
-      if (url.searchParams.has('page')) return Response.json({ error: { type: 'api_error' } }, { status: httpStatus })
-
-      return Response.json({ data: [], has_more: true, next_page: 'two' })
-    },
+    expect(await postCharge(shop, VISA)).toBe('checking')
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
-
-  expect(await postCharge(shop, VISA)).toBe('checking')
-  expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
