@@ -23,6 +23,7 @@ export const RELEASES = {
   '0.16.0': '12bc7df6',
   '0.17.0': 'acffdb0f',
   '0.18.0': 'be0cac12',
+  '0.19.0': 'e6c416a4',
 }
 export type Release = keyof typeof RELEASES
 export const ALL_RELEASES = Object.keys(RELEASES) as Release[]
