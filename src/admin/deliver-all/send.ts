@@ -1,0 +1,111 @@
+/** Sends the writes of one round, and waits for those that a retry can still deliver. */
+import { hasReceipt } from '../../core/client/internals.ts'
+import type { Claim } from '../../core/model/entry/entry.ts'
+import { scanDueHandlers } from '../due-handlers.ts'
+import { scanEntries } from '../source.ts'
+import type { Source } from '../source.ts'
+import { forwardAbort, MAX_POLL_MS } from './run.ts'
+import type { IsCovered, Run } from './run.ts'
+
+const MIN_POLL_MS = 100
+/** `start()` spreads a short backlog over about ten seconds, so it is called only once a write has stalled. */
+const START_AFTER_MS = 1000
+
+/** Alternates between background delivery and `resume()`, until a pass leaves nothing to wait for. */
+export async function deliverCovered(run: Run, isCovered: IsCovered): Promise<void> {
+  const { getLeftMs, sender, signal } = run
+
+  // No pass runs while writes are failing. It would try them all, and so start the key window of each.
+  await waitForBackground(run, isCovered)
+  if (getLeftMs() === 0) return
+
+  let needsPass = (await resumeUntilFailure(run)) === 'interrupted'
+  while (needsPass || (await findKeyToWaitFor(run, isCovered))) {
+    await waitForBackground(run, isCovered)
+    if (getLeftMs() === 0) return
+
+    await sender.resume({ timeLimitMs: getLeftMs(), signal })
+    needsPass = false
+  }
+}
+
+/**
+ * Runs a pass that stops at the first write that has to be retried with its key. If another process has queued the
+ * writes, nothing has tested the server yet, so this pass may be the first to meet an outage.
+ */
+async function resumeUntilFailure({ getLeftMs, sender, signal }: Run): Promise<'finished' | 'interrupted'> {
+  const pass = new AbortController()
+  forwardAbort([signal], pass)
+  const unsubscribe = sender.subscribe((event) => {
+    if (event.type === 'delivery-ended' && event.state === 'sending') pass.abort()
+  })
+
+  try {
+    await sender.resume({ timeLimitMs: getLeftMs(), signal: pass.signal })
+    return pass.signal.aborted ? 'interrupted' : 'finished'
+  } finally {
+    unsubscribe()
+    pass.abort()
+  }
+}
+
+/** Polls the journal until there is nothing to wait for. If a write stalls, `start()` retries it meanwhile. */
+async function waitForBackground(run: Run, isCovered: IsCovered): Promise<void> {
+  const { clock } = run.journal
+  let stalled: { readonly key: string; readonly sinceMs: number } | undefined
+  let stop: (() => void) | undefined
+
+  try {
+    while (run.getLeftMs() > 0) {
+      const key = await findKeyToWaitFor(run, isCovered)
+      if (!key) return
+
+      if (key !== stalled?.key) stalled = { key, sinceMs: clock.monotonicMs() }
+      const stalledMs = clock.monotonicMs() - stalled.sinceMs
+      if (stalledMs >= START_AFTER_MS) stop ??= run.sender.start()
+
+      // Unlike the timers of `start()`, this one keeps the process alive.
+      await clock.sleep(Math.min(MIN_POLL_MS + stalledMs / 2, MAX_POLL_MS, run.getLeftMs()), run.signal)
+    }
+  } finally {
+    stop?.()
+  }
+}
+
+/**
+ * Finds a write that is in flight or may succeed on a retry, or else a running handler. An untried write is no reason to
+ * wait: if a pass has left it out, failed attempts are ending as `unknown`, and every further one would cost a write.
+ */
+async function findKeyToWaitFor(client: Source, isCovered: IsCovered): Promise<string | undefined> {
+  const { billingApi, journal, place } = client
+  const isLive = (lease?: Claim | null): boolean => (lease?.untilMs ?? 0) > journal.clock.nowMs()
+  const waiting = { ...place, states: ['pending', 'sending'] } as const
+  let hasWorked: boolean | undefined
+
+  for await (const entry of scanEntries(journal.store, waiting, undefined, { firstPageSize: 16 })) {
+    if (!isCovered(entry) || !billingApi.findDefinition(entry)) continue
+
+    const { result, status, why } = entry.attempts.findLast((attempt) => attempt.result) ?? {}
+    const reason = 'reason' in entry ? entry.reason : undefined
+    // After a 401, the `credentials` function may have failed to refresh its token. That is an outage like any other.
+    const isTokenRejected = why === 'unauthorized' && reason !== 'no-credentials'
+    // A lost journal may have billed this write, so no retry can make its rejection final.
+    const needsEvidence = result === 'refused-unproven' && entry.mayPredateJournal
+    if (isTokenRejected || needsEvidence) continue
+
+    // Without any receipt from this URL, a 404 is more likely a typo than a deploy.
+    if (status === 404) {
+      hasWorked ??= await hasReceipt(journal)
+      if (!hasWorked) continue
+    }
+
+    // A dead network or missing credentials hold a write back without an attempt. Without a key, a try may lose it.
+    const isHeldBack = entry.keyed && reason !== 'not-yet-tried'
+    if (isLive(entry.claim) || result || isHeldBack) return entry.key
+  }
+
+  for await (const entry of scanDueHandlers(journal.store, place))
+    if (isCovered(entry) && isLive(entry.notes?.onSettled?.lease)) return entry.key
+
+  return undefined
+}
