@@ -164,7 +164,9 @@ export class QueryScheduler {
         this.#dispatch()
       })
     }
-    const soonestMs = Math.min(...this.#waiting.map((job) => job.notBeforeMs))
+
+    // Spreading a long queue into `Math.min` would overflow the stack.
+    const soonestMs = this.#waiting.reduce((ms, job) => Math.min(ms, job.notBeforeMs), Infinity)
     if (this.#running < connections && Number.isFinite(soonestMs))
       this.#timer = setTimeout(() => this.#dispatch(), Math.max(1, soonestMs - performance.now()))
   }
