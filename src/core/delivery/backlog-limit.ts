@@ -6,7 +6,8 @@ import { BackpressureError } from '../errors.ts'
 import type { Journal } from '../journal/journal.ts'
 import { raceDeadline } from '../async.ts'
 
-const DEFAULT_LIMIT = 100_000
+/** A nightly job queues several days of usage before most of it is sent. */
+const DEFAULT_LIMIT = 1_000_000
 /**
  * With the default limit, a client first counts the backlog after it has added this many entries. A count reads every
  * open entry, which a short-lived client, such as that of one serverless request, should not pay for.
@@ -56,7 +57,7 @@ export class BacklogLimit {
     }
 
     if (this.#count >= limit) {
-      const why = `The backlog has reached maxBacklog (${limit} operations). This call stored and sent nothing; call again later.`
+      const why = `The backlog has reached maxBacklog (${limit} operations). This call stored and sent nothing; call again later, or raise maxBacklog.`
       throw new BackpressureError(why, limit)
     }
     this.#count += 1
