@@ -42,7 +42,10 @@ function renderCell(value: Cell): string {
   const text = escapeControls(String(value))
     // Escape the underscore in text like `_x0041_`, which Excel would decode as "A" (ECMA-376, part 1, 22.9.2.19).
     .replaceAll(/_(?=x[\da-f]{4}_)/gi, '_x005F_')
-    .replaceAll(/[&<\ufffe\uffff]/g, (character) => ({ '&': '&amp;', '<': '&lt;' })[character] ?? '\ufffd')
+    .replaceAll(
+      /[&<>\ufffe\uffff]/g,
+      (character) => ({ '&': '&amp;', '<': '&lt;', '>': '&gt;' })[character] ?? '\ufffd',
+    )
   return `<c t="inlineStr"><is><t xml:space="preserve">${text}</t></is></c>`
 }
 
