@@ -1,6 +1,6 @@
 /**
  * Ends a script: sends the queued writes, and throws for what is left. This file reports the progress and the result.
- * rounds.ts chooses the writes, send.ts sends them, and run.ts has the time limit that both observe.
+ * rounds.ts chooses the writes, send.ts sends them, refresh.ts tests a rejected token, and run.ts has the time limit.
  */
 import type { BillingClient } from '../../core/client/api.ts'
 import { BillingError } from '../../core/errors.ts'

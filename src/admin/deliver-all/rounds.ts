@@ -1,6 +1,5 @@
 /** Chooses the writes that `deliverAll` covers, and begins another round if the last one has left work. */
 import { raceDeadline } from '../../core/async.ts'
-import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import { prepareBacklog } from '../backlog.ts'
 import { scanEntries } from '../source.ts'
 import { retryWhileJournalIsDown } from './run.ts'
@@ -30,7 +29,9 @@ export async function deliverInRounds(run: Run): Promise<IsCovered> {
       await retryWhileJournalIsDown(run, () => deliverCovered(run, isCovered))
       if (round === MAX_ROUNDS) return isCovered
 
-      const hasFoundMore = await retryWhileJournalIsDown(run, () => needsAnotherRound(run, isCovered))
+      // A handler may also use `enqueueIn`, which emits no event.
+      const hasHandlers = run.settings.handlers.size > 0
+      const hasFoundMore = hasHandlers && (await retryWhileJournalIsDown(run, () => hasUncoveredWrite(run, isCovered)))
       if (!hasQueuedMore && !hasFoundMore && !hasMissedSum) return isCovered
     }
   } finally {
@@ -51,21 +52,9 @@ async function coverQueued({ calls, getLeftMs, journal: { clock, store }, place,
   return { isCovered, hasMissedSum: backlog.collecting > 0 }
 }
 
-async function needsAnotherRound({ getLeftMs, journal, place, settings }: Run, isCovered: IsCovered): Promise<boolean> {
-  // A handler may also use `enqueueIn`, which emits no event.
-  const hasHandlers = settings.handlers.size > 0
-  // A `credentials` function learns that its token has expired only when a write is retried.
-  const canRefresh = !settings.hasFixedCredentials && getLeftMs() > 0
-  if (!hasHandlers && !canRefresh) return false
-
+async function hasUncoveredWrite({ journal, place }: Run, isCovered: IsCovered): Promise<boolean> {
   for await (const entry of scanEntries(journal.store, { ...place, states: ['pending', 'sending'] }))
-    if (isCovered(entry) ? canRefresh && wasUnauthorizedOnce(entry) : hasHandlers) return true
+    if (!isCovered(entry)) return true
 
   return false
-}
-
-/** Ignores an attempt in flight, so that the next round waits for a retry that background delivery has begun. */
-function wasUnauthorizedOnce({ attempts }: JournalEntry): boolean {
-  const ended = attempts.filter(({ result }) => result)
-  return ended.at(-1)?.why === 'unauthorized' && ended.at(-2)?.why !== 'unauthorized'
 }

@@ -52,6 +52,12 @@ export function createRun(sender: BillingClient | Tenants, options: DeliverAllOp
   return { ...client, sender, signal, getLeftMs }
 }
 
+/** The part of a run that covers one tenant. A client's run has only one scope anyway. */
+export function narrowToScope(run: Run, scope: string): Run {
+  const sender = 'client' in run.sender ? run.sender.client(scope) : run.sender
+  return { ...run, ...readSource(sender), sender }
+}
+
 /**
  * Aborts the controller when one of the signals fires. Abort it yourself at the end, which removes the listeners.
  * `AbortSignal.any` is missing in Safari before 17.4 and in React Native, and does not follow a polyfill's signal.

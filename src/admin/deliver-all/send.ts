@@ -1,15 +1,20 @@
 /** Sends the writes of one round, and waits for those that a retry can still deliver. */
+import { forEachConcurrent } from '../../core/async.ts'
 import { hasReceipt } from '../../core/client/internals.ts'
 import type { Claim } from '../../core/model/entry/entry.ts'
 import { scanDueHandlers } from '../due-handlers.ts'
 import { scanEntries } from '../source.ts'
 import type { Source } from '../source.ts'
-import { forwardAbort, MAX_POLL_MS } from './run.ts'
+import { findRejectedOnce, tryRefresh } from './refresh.ts'
+import { forwardAbort, MAX_POLL_MS, narrowToScope } from './run.ts'
 import type { IsCovered, Run } from './run.ts'
 
 const MIN_POLL_MS = 100
 /** `start()` spreads a short backlog over about ten seconds, so it is called only once a write has stalled. */
 const START_AFTER_MS = 1000
+const MAX_REFRESHING_SCOPES = 8
+
+type PassEnd = 'finished' | 'interrupted'
 
 /** Alternates between background delivery and `resume()`, until a pass leaves nothing to wait for. */
 export async function deliverCovered(run: Run, isCovered: IsCovered): Promise<void> {
@@ -19,21 +24,46 @@ export async function deliverCovered(run: Run, isCovered: IsCovered): Promise<vo
   await waitForBackground(run, isCovered)
   if (getLeftMs() === 0) return
 
-  let needsPass = (await resumeUntilFailure(run)) === 'interrupted'
-  while (needsPass || (await findKeyToWaitFor(run, isCovered))) {
+  let end = await resumeUntilFailure(run)
+  for (;;) {
+    if (end === 'finished') end = await retryRejectedCredentials(run, isCovered)
+    if (end === 'finished' && !(await findKeyToWaitFor(run, isCovered))) return
+
     await waitForBackground(run, isCovered)
     if (getLeftMs() === 0) return
 
     await sender.resume({ timeLimitMs: getLeftMs(), signal })
-    needsPass = false
+    end = 'finished'
   }
+}
+
+/** Runs another pass for each scope whose token was rejected, unless a refresh has not helped. */
+async function retryRejectedCredentials(run: Run, isCovered: IsCovered): Promise<PassEnd> {
+  if (run.settings.hasFixedCredentials || run.getLeftMs() === 0) return 'finished'
+
+  const ends: PassEnd[] = []
+  const errors: unknown[] = []
+  await forEachConcurrent(await findRejectedOnce(run, isCovered), MAX_REFRESHING_SCOPES, async ([scope, rejected]) => {
+    if (run.getLeftMs() === 0) return
+
+    try {
+      const scoped = narrowToScope(run, scope)
+      const mayWork = (await tryRefresh(scoped, rejected)) === 'may-work'
+      if (mayWork && run.getLeftMs() > 0) ends.push(await resumeUntilFailure(scoped))
+    } catch (error) {
+      errors.push(error)
+    }
+  })
+  if (errors.length > 0) throw errors[0]
+
+  return ends.includes('interrupted') ? 'interrupted' : 'finished'
 }
 
 /**
  * Runs a pass that stops at the first write that has to be retried with its key. If another process has queued the
  * writes, nothing has tested the server yet, so this pass may be the first to meet an outage.
  */
-async function resumeUntilFailure({ getLeftMs, sender, signal }: Run): Promise<'finished' | 'interrupted'> {
+async function resumeUntilFailure({ getLeftMs, sender, signal }: Run): Promise<PassEnd> {
   const pass = new AbortController()
   forwardAbort([signal], pass)
   const unsubscribe = sender.subscribe((event) => {
