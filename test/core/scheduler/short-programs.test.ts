@@ -1,6 +1,6 @@
 /** Random short scripts, whose calls, `resume()`, `start()`, `deliverAll` and `close()` overlap. */
 import { apiDialect, createBillingClient, memoryJournal } from 'billonce'
-import type { BillingClient, Outcome } from 'billonce'
+import type { BillingClient, CredentialsRequest, Outcome } from 'billonce'
 import { deliverAll, DeliveryIncompleteError } from 'billonce/admin'
 import { meter } from 'billonce/meter'
 import { createTenants } from 'billonce/tenants'
@@ -59,9 +59,14 @@ interface Surroundings {
   readonly intercept?: (body: string) => Promise<Response> | undefined
   readonly isJournalDown?: () => boolean
   readonly onCharged?: (outcome: Outcome) => Promise<void>
+  /** When each scope's first token expires. The `credentials` function replaces it after a 401. */
+  readonly tokenExpiryMs?: number
 }
 
-function setUpScript(program: Program, { intercept, isJournalDown, onCharged }: Surroundings = {}) {
+function setUpScript(
+  program: Program,
+  { intercept, isJournalDown, onCharged, tokenExpiryMs = Infinity }: Surroundings = {},
+) {
   const { hasTenants, hasHandler, journalMs, latencyMs, fault, failedRequest } = program
   const { fetch, ledger } = createFakeApi({ latencyMs, faults: [FAULTS[fault](failedRequest)] })
   let isJournalClosed = false
@@ -69,20 +74,30 @@ function setUpScript(program: Program, { intercept, isJournalDown, onCharged }: 
   const store = interceptJournal(memory, (_, run) =>
     isJournalClosed || isJournalDown?.() ? Promise.reject(createJournalError()) : run(),
   )
+
+  const refreshedScopes = new Set<string>()
+  function credentials({ scope, previousStatus }: CredentialsRequest) {
+    if (previousStatus === 401) refreshedScopes.add(scope)
+    // The fake API would take a new `authorization` header for another account, with other keys.
+    return { scope, headers: { token: refreshedScopes.has(scope) ? 'second' : 'first' } }
+  }
+
   const options = {
     baseUrl: BASE_URL,
     journal: slowJournal(store, journalMs),
     dialect,
     async fetch(...args: Parameters<typeof fetch>) {
       const request = new Request(...args)
+      if (request.headers.get('token') === 'first' && Date.now() >= tokenExpiryMs) return await fail(401)
+
       return await (intercept?.(await request.clone().text()) ?? fetch(request))
     },
     ...(hasHandler && { onSettled: { charge: (outcome: Outcome) => sleep(200).then(() => onCharged?.(outcome)) } }),
   }
 
   const sender = hasTenants
-    ? createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
-    : createBillingClient({ ...options, scope: SCOPE })
+    ? createTenants({ ...options, credentials })
+    : createBillingClient({ ...options, scope: SCOPE, ...(tokenExpiryMs < Infinity && { credentials }) })
 
   return {
     ledger,
@@ -156,9 +171,15 @@ const troubles = fc.record({
   badRow: fc.constantFrom('none', 'none', 'none', 400, 403, 500),
   /** What the handler of a paid order queues. In a chain, each of three handlers queues another charge. */
   followUp: fc.constantFrom('nothing', 'count', 'chain'),
+  tokenLifeMs: fc.oneof(fc.constant(Infinity), fc.constant(0), fc.nat(3000)),
+  /** If set, the script counts once before `deliverAll`, and again this long after that has begun. */
+  lateCountMs: fc.option(fc.nat(12), { freq: 2 }),
 })
 
 type Trouble = typeof troubles extends fc.Arbitrary<infer Value> ? Value : never
+
+/** `deliverAll` need not send a count that comes after it has begun. Its size tells it from the others in a sum. */
+const LATE_COUNT = 1000
 
 function fail(how: number | string): Promise<Response> {
   if (typeof how === 'string') return Promise.reject(new TypeError('fetch failed', { cause: { code: how } }))
@@ -167,7 +188,7 @@ function fail(how: number | string): Promise<Response> {
 
 /** Runs the program's steps, and ends with `deliverAll`. */
 async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
-  const { badRow, followUp, outage, outageAfterMs, outageMs } = trouble
+  const { badRow, followUp, lateCountMs, outage, outageAfterMs, outageMs, tokenLifeMs } = trouble
   const downAtMs = Date.now() + outageAfterMs
   const isDown = () => outage !== 'none' && Date.now() >= downAtMs && Date.now() < downAtMs + outageMs
   const owed = new Set<string>()
@@ -175,6 +196,7 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
   let hasHandlerFailed = false
 
   const { close, getClient, ledger, sender } = setUpScript(program, {
+    tokenExpiryMs: Date.now() + tokenLifeMs,
     isJournalDown: () => outage === 'journal' && isDown(),
     intercept(body) {
       if (outage !== 'journal' && isDown()) return fail(outage)
@@ -187,6 +209,13 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
       }),
   })
 
+  const counter = meter(getClient(0), 'orders', { flushEveryMs: HOUR_MS })
+
+  async function count(): Promise<void> {
+    await counter.add(1)
+    counted += 1
+  }
+
   async function charge(billing: BillingClient, operationId: string, action = 'background call'): Promise<void> {
     // A call that the journal's outage rejects has queued nothing.
     if (outage !== 'journal') owed.add(operationId)
@@ -198,10 +227,7 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
   async function queueFollowUp({ operationId, status: result }: Outcome): Promise<void> {
     if (result !== 'succeeded') return
     if (followUp === 'chain' && !operationId.endsWith('-fee-fee-fee')) await charge(getClient(0), `${operationId}-fee`)
-    if (followUp !== 'count') return
-
-    await meter(getClient(0), 'orders', { flushEveryMs: HOUR_MS }).add(1)
-    counted += 1
+    if (followUp === 'count') await count()
   }
 
   async function begin(action: (typeof ACTIONS)[number], index: number): Promise<unknown> {
@@ -213,6 +239,11 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
   for (const [index, { action, pause }] of program.steps.entries()) {
     const ended = begin(action, index).catch(() => {})
     if (pause !== 'none') await (pause === 'awaited' ? ended : sleep(pause))
+  }
+
+  if (lateCountMs !== null) {
+    await count().catch(() => {})
+    void sleep(lateCountMs).then(() => counter.add(LATE_COUNT).catch(() => {}))
   }
 
   const error: unknown = await deliverAll(sender).catch((thrown: unknown) => thrown)
@@ -228,7 +259,7 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
   const hasBadRow = owed.delete('bad-row')
   expect(error).toEqual(hasBadRow ? expect.any(DeliveryIncompleteError) : undefined)
   expect(charged, 'the good rows').toEqual(expect.arrayContaining([...owed]))
-  if (!hasBadRow) expect(billedCount, "the handlers' counts").toBe(counted)
+  if (!hasBadRow) expect(billedCount, 'the counts').toBeOneOf([counted, counted + LATE_COUNT])
 }
 
 test('deliverAll bills each queued write once, and throws only for a lasting fault', async () => {
