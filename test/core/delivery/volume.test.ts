@@ -2,9 +2,19 @@
 import { BackpressureError, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { loseRequest, status } from 'billonce/testing'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { casesOfRun } from '../../support/length.ts'
-import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
+import {
+  advanceTime,
+  BASE_URL,
+  coffee,
+  flushPending,
+  listAllEntries,
+  SCOPE,
+  settled,
+  setUp,
+  virtualTime,
+} from '../../support/world.ts'
 import { interceptJournal } from './fault-injection.ts'
 
 virtualTime()
@@ -170,6 +180,47 @@ describe('maxBacklog', () => {
     for (let number = 2; number <= 1000; number += 10) await queue(billing, number, number + 9)
     expect(counts - before).toBeLessThan(20)
     expect((await listAllEntries(billing)).length).toBe(500)
+  })
+
+  /** A client whose journal takes `countMs` to report this many waiting entries. */
+  function setUpBacklog(count: number, countMs: number, maxBacklog?: number) {
+    const { billing, journal } = setUp({ client: { maxBacklog } })
+    const countOpen = vi.spyOn(journal, 'countOpen').mockImplementation(async () => {
+      await new Promise((resolve) => setTimeout(resolve, countMs))
+      return [{ endpoint: BASE_URL, scope: SCOPE, state: 'pending', count }]
+    })
+    return { billing, countOpen }
+  }
+
+  test.each([
+    ['on a server', undefined, 1_000_000],
+    ['in a page', new URL(BASE_URL), 100_000],
+  ])('has its default %s', async (_, location, limit) => {
+    vi.stubGlobal('location', location)
+    onTestFinished(() => void vi.unstubAllGlobals())
+    const { billing } = setUpBacklog(limit - 1, 1)
+    await queue(billing, 1, 100)
+
+    expect(refusals(await queue(billing, 101, 102))).toMatchObject([{ limit }])
+  })
+
+  test.each([
+    ['a fast count after five seconds', 100, 10, 5000],
+    ['a slow count after twenty times its duration', 100, 1000, 20_000],
+    ['a slow count after five seconds near the limit', 600, 1000, 5000],
+    ['a stalled count after 100 seconds', 100, 60_000, 100_000],
+  ])('repeats %s', async (_, waiting, countMs, intervalMs) => {
+    const { billing, countOpen } = setUpBacklog(waiting, countMs, 1000)
+    const dueAtMs = Date.now() + countMs + intervalMs
+    await queue(billing, 1, 1)
+
+    await advanceTime(dueAtMs - 100 - Date.now())
+    await queue(billing, 2, 2)
+    expect(countOpen).toHaveBeenCalledTimes(1)
+
+    await advanceTime(200)
+    await queue(billing, 3, 3)
+    expect(countOpen).toHaveBeenCalledTimes(2)
   })
 })
 
