@@ -84,6 +84,10 @@ async function waitForBackground(run: Run, isCovered: IsCovered): Promise<void> 
   const { clock } = run.journal
   let stalled: { readonly key: string; readonly sinceMs: number } | undefined
   let stop: (() => void) | undefined
+  let hasNewRejection = false
+  const unsubscribe = run.sender.subscribe((event) => {
+    if (event.type === 'attempt-ended' && event.why === 'unauthorized') hasNewRejection = true
+  })
 
   try {
     while (run.getLeftMs() > 0) {
@@ -94,10 +98,19 @@ async function waitForBackground(run: Run, isCovered: IsCovered): Promise<void> 
       const stalledMs = clock.monotonicMs() - stalled.sinceMs
       if (stalledMs >= START_AFTER_MS) stop ??= run.sender.start()
 
+      // The token may have expired during an outage. Background delivery would try other writes for a long time
+      // before it retries the rejected one.
+      if (stalledMs >= START_AFTER_MS && hasNewRejection) {
+        await retryRejectedCredentials(run, isCovered)
+        hasNewRejection = false
+        continue
+      }
+
       // Unlike the timers of `start()`, this one keeps the process alive.
       await clock.sleep(Math.min(MIN_POLL_MS + stalledMs / 2, MAX_POLL_MS, run.getLeftMs()), run.signal)
     }
   } finally {
+    unsubscribe()
     stop?.()
   }
 }
