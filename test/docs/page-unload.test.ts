@@ -1,4 +1,4 @@
-/** Runs the `pagehide` recipe of docs/offline-reference.md in real tabs of Chromium. */
+/** Calls billonce as the page unloads, and runs the recipe of docs/offline-reference.md, in real tabs of Chromium. */
 import { createFakeApi } from 'billonce/testing'
 import { build } from 'esbuild'
 import { describe, expect, onTestFinished, test } from 'vitest'
@@ -18,8 +18,14 @@ const APP = `
   const customer = new URLSearchParams(location.search).get('user')
   const scope = customer + '/live'
   const credentials = { authorization: 'Bearer ' + customer }
-  const billing = createBillingClient({ baseUrl: location.origin, scope, credentials, journal, operationIds: 'local' })
-  billing.start()
+  const onSettled = { usage: ({ operationId }) => (globalThis.handled = operationId) }
+  const billing = createBillingClient({ baseUrl: location.origin, scope, credentials, journal, onSettled, operationIds: 'local' })
+  if (!location.search.includes('idle')) billing.start()
+  globalThis.pay = () => billing.charge({ amount: 900, currency: 'eur' }, { operationId: 'order-1' })
+  globalThis.spend = (background) => billing.consumeCredits({ amount: 5, account: customer }, { operationId: 'job-1', background })
+  globalThis.billing = billing
+  globalThis.shared = createBillingClient({ baseUrl: location.origin, scope, credentials, journal })
+  globalThis.record = (operationId, quantity) => billing.recordUsage({ meter: 'km', quantity, customer }, { operationId })
 
   globalThis.nowMs = 0
   const performance = { now: () => nowMs }
@@ -92,6 +98,7 @@ async function setUp() {
 
   return {
     openTab,
+    hideTabs: () => tools.send('Target.createTarget', { url: `${browser.origin}/away` }),
     block: () => browser.run(blockJournal),
     release: () => browser.run(() => dispatchEvent(new Event('release'))),
     waitForSlices: (count: number) => expect.poll(() => browser.run(() => localStorage.length), PATIENCE).toBe(count),
@@ -119,11 +126,12 @@ describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () =>
     expect(listBilled()).toEqual(['ada 1000', 'ada 2000', 'ada 3000'])
   })
 
-  test('survives a tab that is killed before the journal has it', { tags: 'full' }, async () => {
-    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+  test('survives a hidden tab that is killed before the journal has it', { tags: 'full' }, async () => {
+    const { openTab, block, release, hideTabs, waitForSlices, listBilled } = await setUp()
     const tab = await openTab('ada')
     await block()
-    await tab.run('tick(); nowMs += 500')
+    await tab.run('tick()')
+    await hideTabs()
     await waitForSlices(1)
     await tab.kill()
     await release()
@@ -133,25 +141,6 @@ describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () =>
     await waitForSlices(0)
     await next.waitUntilSent()
     expect(listBilled()).toEqual(['ada 60000'])
-  })
-
-  test('is billed once if a hidden and a visible tab both record it', { tags: 'full' }, async () => {
-    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
-    const hidden = await openTab('ada')
-    await hidden.run('nowMs += 1000')
-    const visible = await openTab('ada')
-    await expect.poll(listBilled, PATIENCE).toEqual(['ada 1000'])
-    await waitForSlices(0)
-
-    await block()
-    await visible.run('tick(); tick()')
-    await hidden.waitFor('localStorage.length === 2')
-    await hidden.run('tick()')
-    await release()
-
-    await waitForSlices(0)
-    for (const tab of [hidden, visible]) await tab.waitUntilSent()
-    expect(listBilled()).toEqual(['ada 1000', 'ada 60000', 'ada 60000'])
   })
 
   test('does not bill the night if a laptop sleeps with the page visible', { tags: 'full' }, async () => {
@@ -173,12 +162,90 @@ describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () =>
     const bob = await openTab('bob')
     await bob.run('tick()')
     await expect.poll(listBilled, PATIENCE).toContain('bob 60000')
-    await bob.waitUntilSent()
+    // Ada's write is in the journal by now, where `findAlerts` sees it.
+    await bob.waitFor('countOpen().then((count) => count === 1)')
     expect(listBilled()).toEqual(['bob 60000'])
 
     const adaAgain = await openTab('ada')
     await waitForSlices(0)
     await adaAgain.waitUntilSent()
     expect(listBilled()).toEqual(['ada 1000', 'bob 60000'])
+  })
+})
+
+describe.skipIf(!findBrowser('chromium'))('a call that the journal has not stored yet', () => {
+  test('is billed and handled after pagehide, unless it is a repeat, invalid or a payment', async () => {
+    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+    const tab = await openTab('ada')
+    await tab.run("record('trip-1', 1)")
+    await block()
+    await tab.run(`addEventListener('pagehide', () => {
+      record('trip-1', 10); record('trip-2', 2); record('trip-2', 20); record('trip-undefined', 30); pay(); spend()
+    })`)
+    await tab.navigate('/away')
+    await waitForSlices(2)
+    await release()
+
+    const next = await openTab('ada')
+    await next.waitFor("globalThis.handled === 'trip-2'")
+    await next.waitUntilSent()
+    await waitForSlices(0)
+    expect(listBilled()).toEqual(['ada 1', 'ada 2'])
+  })
+
+  test('can be canceled in a tab that was already open', { tags: 'full' }, async () => {
+    const { openTab, block, release } = await setUp()
+    const first = await openTab('ada&idle')
+    const second = await openTab('ada&idle')
+    await block()
+    await first.run('onstorage = () => (globalThis.isSaved = true)')
+    await second.run('onpagehide = () => spend(true)')
+    await second.navigate('/away')
+    await first.waitFor('globalThis.isSaved')
+    await release()
+
+    const cancel = "billing.cancel({ kind: 'credits', operationId: 'job-1' }).then(({ status }) => status)"
+    expect(await first.run(cancel)).toBe('canceled')
+  })
+
+  test('needs a decision if its event is older than the journal', { tags: 'full' }, async () => {
+    const { openTab, block, release, waitForSlices } = await setUp()
+    const tab = await openTab('ada')
+    await block()
+    await tab.run(`onpagehide = () =>
+      shared.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'old', eventAtMs: Date.now() - 3 * 86_400_000 })`)
+    await tab.navigate('/away')
+    await waitForSlices(1)
+    await release()
+
+    const next = await openTab('ada')
+    const find = "shared.find({ kind: 'usage', operationId: 'old' }).then(({ reason }) => reason)"
+    await expect.poll(() => next.run(find), PATIENCE).toBe('may-predate-journal')
+  })
+
+  test('uses localStorage only as the page is hidden, and only a part of it', { tags: 'full' }, async () => {
+    const { openTab, block, release, hideTabs, waitForSlices } = await setUp()
+    const tab = await openTab('ada')
+    await block()
+    expect(await tab.run("for (let n = 0; n < 600; n++) record('trip-' + n, 1); localStorage.length")).toBe(0)
+
+    await hideTabs()
+    await tab.waitFor('localStorage.length > 100')
+    expect(await tab.run("Object.values(localStorage).join('').length")).toBeLessThanOrEqual(250_000)
+
+    await release()
+    await waitForSlices(0)
+    await tab.run('new Promise((resolve) => setTimeout(resolve))')
+    expect(await tab.run("record('still-hidden', 1); localStorage.length")).toBe(0)
+  })
+
+  test('works in a hidden page whose localStorage is full', { tags: 'full' }, async () => {
+    const { openTab, hideTabs, listBilled } = await setUp()
+    const tab = await openTab('ada')
+    await tab.run("Storage.prototype.setItem = () => { throw new DOMException('', 'QuotaExceededError') }")
+    await tab.run("addEventListener('visibilitychange', () => record('trip-1', 1))")
+    await hideTabs()
+
+    await expect.poll(listBilled, PATIENCE).toEqual(['ada 1'])
   })
 })

@@ -8,11 +8,14 @@
 import { get, getMany, promisifyRequest } from 'idb-keyval'
 import type { UseStore } from 'idb-keyval'
 import { JournalUnavailableError } from '../../errors.ts'
+import { initEntry } from '../../model/entry/entry.ts'
 import type { JournalEntry } from '../../model/entry/entry.ts'
 import { isSameOperation } from '../../model/operation/key.ts'
 import type { PageStore } from '../page.ts'
 import { isUnchangedSinceRead } from '../store.ts'
 import type { InsertResult, JournalStore, Seen } from '../store.ts'
+import { unloadGuards } from '../unload-guard.ts'
+import { createUnloadBackup } from './unload-backup.ts'
 import { WriteQueue } from './write-queue.ts'
 import type { WriteRequest } from './write-queue.ts'
 import { createConnection, META_KEY, PRUNED_PREFIX, withFreezeSafeTimeout } from './connection.ts'
@@ -25,6 +28,8 @@ import type { Row } from './rows.ts'
 
 export { requestPersistence } from './owner-lock.ts'
 export type { Persistence } from '../store.ts'
+
+const DEFAULT_NAME = 'billonce:journal'
 
 export interface IndexedDbOptions {
   /** The name of the database. @default `billonce:journal` */
@@ -45,17 +50,34 @@ export interface IndexedDbOptions {
  * If the browser has closed the connection, a call reopens it once. A call that takes too long rejects with fault
  * `timeout` or `blocked`.
  *
+ * If the page unloads before usage or a background write is stored, it waits in `localStorage` for the next page.
+ *
  * @throws {JournalUnavailableError} from its methods; see {@link JournalStore}
  * @example
  * const billing = createBillingClient({ ...options, journal: indexedDbJournal({ name: 'my-shop' }) })
  */
 export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
-  const { core, call, database, changes, openTimeoutMs } = createJournalCore(options)
+  const backup = createUnloadBackup(options.name ?? DEFAULT_NAME, insertSaved)
+  const { core, call, database, changes, openTimeoutMs } = createJournalCore(options, backup.restore)
+  const closeCore = core.close.bind(core)
+
+  const queueInsert: JournalStore['insert'] = (entry, seen) =>
+    changes.write(withHandlerRecord(prepareInsert(entry, seen), entry))
+  const insert: JournalStore['insert'] = (entry, seen) => call(() => queueInsert(entry, seen))
+  unloadGuards.set(insert, backup.guard)
+
+  /** Adds what `openEntry` had no time to read before the page unloaded. */
+  async function insertSaved(entry: JournalEntry): Promise<void> {
+    const { eventAtMs, kind, window } = entry
+    const mayPredateJournal =
+      eventAtMs !== null && window.names === 'shared' && eventAtMs <= (await readKnowsSinceMs(database, kind))
+    await queueInsert(initEntry({ ...entry, mayPredateJournal }, entry.highestWallMs), [])
+  }
 
   // A spread would call the `owner` getter, which needs `crypto`.
   return Object.assign(core, {
     durable: true,
-    insert: (entry, seen) => call(() => changes.write(withHandlerRecord(prepareInsert(entry, seen), entry))),
+    insert,
     replace: (entry) => call(() => changes.write(withHandlerRecord(prepareReplace(entry), entry))),
     remove: (entries) => call(() => changes.write(prepareRemove(entries))),
     get: (endpoint, key) =>
@@ -71,7 +93,8 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
     countOpen: () => call(() => countOpen(database)),
     knowsSinceMs: (kind) => call(() => readKnowsSinceMs(database, kind)),
     storage: () => withFreezeSafeTimeout(getStorageReport(), openTimeoutMs),
-  } satisfies Omit<JournalStore, Exclude<keyof PageStore, 'insert' | 'replace'>>)
+    close: () => closeCore().then(backup.close),
+  } satisfies Omit<JournalStore, Exclude<keyof PageStore, 'insert' | 'replace' | 'close'>>)
 }
 
 interface JournalCore {
@@ -85,11 +108,15 @@ interface JournalCore {
 /**
  * Creates the methods that a checkout page needs, and the parts from which `indexedDbJournal` builds the others.
  *
+ * @param beforeCall a call waits for its promise, if it returns one
  * @internal
  */
-export function createJournalCore(options: IndexedDbOptions): JournalCore {
+export function createJournalCore(
+  options: IndexedDbOptions,
+  beforeCall?: () => Promise<unknown> | undefined,
+): JournalCore {
   const openTimeoutMs = options.openTimeoutMs ?? 5_000
-  const database = createConnection(options.name ?? 'billonce:journal', openTimeoutMs)
+  const database = createConnection(options.name ?? DEFAULT_NAME, openTimeoutMs)
   const changes = new WriteQueue(database, openTimeoutMs)
   const calls = new Set<Promise<unknown>>()
   let closing: Promise<void> | undefined
@@ -98,7 +125,7 @@ export function createJournalCore(options: IndexedDbOptions): JournalCore {
   async function call<T>(work: () => Promise<T>): Promise<T> {
     if (closing) throw new JournalUnavailableError('The journal is closed; create a new one.', { fault: 'closed' })
 
-    const result = work()
+    const result = beforeCall?.()?.then(work) ?? work()
     calls.add(result)
     try {
       return await result

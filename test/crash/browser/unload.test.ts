@@ -1,0 +1,38 @@
+/** Engines differ in the order of their unload events, and in how much of IndexedDB's work they finish. */
+// @module-tag full
+import { createFakeApi } from 'billonce/testing'
+import { expect, test } from 'vitest'
+import { engines } from '../../support/browsers.ts'
+import { openRealBrowser } from '../../support/real-browser.ts'
+import type { Page } from '../../support/real-browser.ts'
+
+/** Runs in the page: delivers what earlier visits have left. Then leaves for `next`, and records usage in each event. */
+async function visit(page: Page, next: string | null): Promise<void> {
+  const { createBillingClient, randomOperationId } = await page.billonce()
+  const billing = createBillingClient({
+    baseUrl: location.origin,
+    scope: 'ada',
+    operationIds: 'local',
+    credentials: ({ scope }) => ({ scope, headers: {} }),
+  })
+  await billing.resume()
+  if (!next) return
+
+  const record = ({ type }: Event): void =>
+    void billing.recordUsage({ meter: type, quantity: 1 }, { operationId: randomOperationId(), background: true })
+  addEventListener('pagehide', record)
+  document.addEventListener('visibilitychange', record)
+  page.leaveFor(next)
+}
+
+test.each(engines)('%s: usage that is recorded as the page unloads is billed on the next visit', async (engine) => {
+  await using browser = await openRealBrowser(engine)
+  const fakeApi = createFakeApi()
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
+
+  // The same URL replaces the page. Another one may put it into the back/forward cache.
+  for (const query of ['', '&second', '&third']) await browser.run(visit, browser.pageAt(browser.origin) + query)
+  await browser.run(visit, null)
+
+  await expect.poll(() => fakeApi.ledger.effects.length).toBe(6)
+})
