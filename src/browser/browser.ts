@@ -1,4 +1,6 @@
 /** `billonce/browser`: stores for Svelte, Vue and pages without a framework. `billonce/react` wraps them in hooks. */
+export { describeOperationState } from './describe-state.ts'
+export type { DescribeOperationStateOptions, OperationDescription, OperationStatus } from './describe-state.ts'
 export { createOperationStore } from './operation.ts'
 export type { OperationName, OperationStore, StartOptions } from './operation.ts'
 export type { OperationError, OperationState, SettledState } from './operation-store.ts'
