@@ -8,8 +8,10 @@ const DEPLOYMENT_STATUSES = [402, 403, 404, 410]
 const DISABLED_BODY = /^\{"error":\{"code":"402","message":"Paymentrequired"\}\}$|^PaymentrequiredDEPLOYMENT_DISABLED/
 
 /**
- * Whether the hosting platform has responded in place of the server (https://vercel.com/docs/errors/platform-error-codes).
- * Its 402 looks like a decline, but says nothing about the write or its earlier attempts, so no dialect may read it.
+ * Whether AWS's firewall or Vercel has responded in place of the server. Vercel's 402 looks like a decline, but says
+ * nothing about the write or its earlier attempts, so no dialect may read it.
+ *
+ * @see https://vercel.com/docs/errors/platform-error-codes
  */
 export function isHostError(reply: Pick<HttpReply, 'status' | 'headers' | 'body'>): boolean {
   const { status, headers, body } = reply
