@@ -615,3 +615,23 @@ describe('a large journal', () => {
     },
   )
 })
+
+test('reports an error while a waiting write is unreadable, and still lists the others', async () => {
+  const memory = memoryJournal()
+  let unreadable = 1
+  const journal: JournalStore = {
+    ...memory,
+    list: async (...args) => ({ ...(await memory.list(...args)), unreadable }),
+  }
+  const { billing } = setUp({ journal, client: signedOut })
+  await sell(billing, 'sale-1')
+
+  const list = watch(billing)
+  await advanceTime(MINUTE_MS)
+  expect(list.states.map(({ phase }) => phase)).toEqual(['reading', 'error'])
+  expect(list.rows()).toEqual(['sale-1 needs-sign-in'])
+
+  unreadable = 0
+  await advanceTime(MINUTE_MS)
+  expect(list.getState().phase).toBe('known')
+})

@@ -21,7 +21,7 @@ export class WaitingPoller {
   /** Whether a poll has run from start to end since the last `invalidate`. */
   hasReadAll = false
   /** Why the last read failed. The next complete poll clears it. */
-  error: JournalUnavailableError | undefined
+  #readError: JournalUnavailableError | undefined
   readonly #journal: Journal
   readonly #list: WaitingList
   readonly #reader: WaitingReader
@@ -40,6 +40,11 @@ export class WaitingPoller {
     this.#reader = new WaitingReader(journal, list)
     this.#hasListeners = hasListeners
     this.#onRead = onRead
+  }
+
+  /** Why the list may be incomplete. */
+  get error(): JournalUnavailableError | undefined {
+    return this.#readError ?? this.#reader.unreadableError
   }
 
   /** Polls as soon as the journal may be read. */
@@ -80,7 +85,7 @@ export class WaitingPoller {
       const nowMs = clock.monotonicMs()
       const pollAtMs = this.#isPollRequested ? nowMs : this.#polledAtMs + this.#getIntervalMs(nowMs)
       // While the journal fails, rechecks wait for the next poll, or they would repeat without a pause.
-      const rows = this.error ? [] : [...this.#list.rows.values()]
+      const rows = this.#readError ? [] : [...this.#list.rows.values()]
       const dueKeys = rows.filter((row) => row.recheckAtMs <= nowMs).map((row) => row.entry.key)
 
       if (pollAtMs <= nowMs) await this.#poll()
@@ -109,7 +114,7 @@ export class WaitingPoller {
     if (!isComplete || this.#isPollOutdated) return
 
     this.hasReadAll = true
-    this.error = undefined
+    this.#readError = undefined
     this.#onRead()
   }
 
@@ -123,8 +128,8 @@ export class WaitingPoller {
     } catch (thrown) {
       // `Journal.step` throws nothing else. A fault that lasts keeps its first error, so that the state stays the same.
       const error = thrown as JournalUnavailableError
-      const isNewFault = !this.error || error.fault !== this.error.fault
-      if (isNewFault && !this.#journal.closing.aborted) this.error = error
+      const isNewFault = !this.#readError || error.fault !== this.#readError.fault
+      if (isNewFault && !this.#journal.closing.aborted) this.#readError = error
       this.#onRead()
     }
 

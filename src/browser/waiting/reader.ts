@@ -1,5 +1,6 @@
 /** Reads the journal into the list: what earlier launches have left, and what other tabs or a service worker change. */
 import { readRevisions, skipIfUnreadable } from '../../admin/source.ts'
+import { JournalUnavailableError } from '../../core/errors.ts'
 import type { Journal } from '../../core/journal/journal.ts'
 import type { Cursor, Page } from '../../core/journal/store.ts'
 import { FINAL_STATES, isFinal, OPEN_STATES } from '../../core/model/entry/entry.ts'
@@ -12,13 +13,16 @@ const PAGE_SIZE = 90
 /** An entry gets its creation time before it is stored, so it can appear behind entries that are this much younger. */
 const STORED_WITHIN_MS = 1000
 
-type Entries = Pick<Page, 'entries' | 'next'>
+const UNREADABLE_MESSAGE =
+  'A waiting write is damaged, or a newer billonce has stored it. The other writes are still sent. See the alert `unreadable`.'
 
 /**
  * The generators yield after each read, so that their caller can show the result or stop. They throw a
  * `JournalUnavailableError` if a read fails.
  */
 export class WaitingReader {
+  /** Set while an open entry cannot be read. The list lacks that write, and so must not look complete. */
+  unreadableError: JournalUnavailableError | undefined
   readonly #journal: Journal
   readonly #list: WaitingList
   /** How far the history has been read, and the creation time of the entry there. */
@@ -34,13 +38,18 @@ export class WaitingReader {
     const { place, store } = this.#journal
     const notOpen = new Set(this.#list.rows.keys())
 
+    let unreadable = 0
     let after: Cursor | undefined
     do {
       const page = await this.#read(() => store.list({ ...place, states: OPEN_STATES }, PAGE_SIZE, after))
       for (const { key } of page.entries) notOpen.delete(key)
+      unreadable += page.unreadable
       after = page.next
       yield
     } while (after !== undefined)
+
+    if (unreadable === 0) this.unreadableError = undefined
+    else this.unreadableError ??= new JournalUnavailableError(UNREADABLE_MESSAGE, { fault: 'damaged' })
 
     yield* this.readKeys([...notOpen].filter((key) => this.#list.rows.has(key)))
     yield* this.#readFinal()
@@ -100,7 +109,7 @@ export class WaitingReader {
   }
 
   /** Runs one query, and applies its entries to the list. */
-  async #read(query: () => Promise<Entries>): Promise<Entries> {
+  async #read<Result extends Pick<Page, 'entries'>>(query: () => Promise<Result>): Promise<Result> {
     this.#list.beginRead()
     const page = await this.#journal.step('list', query)
 

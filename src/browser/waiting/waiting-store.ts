@@ -19,7 +19,7 @@ export type WaitingState =
       readonly writes: readonly WaitingWrite[]
     }
   | {
-      /** `error`: the journal could not be read. The store keeps trying. */
+      /** `error`: the journal, or one of its waiting writes, could not be read. The store keeps trying. */
       readonly phase: 'error'
       /** The writes that were last known to be waiting, oldest first. */
       readonly writes: readonly WaitingWrite[]

@@ -9,6 +9,7 @@ import type { Page } from '../../support/real-browser.ts'
 async function runTill(page: Page, photo: string | null) {
   const { createBillingClient, jsonWrite } = await page.billonce()
   const { findAlerts } = await page.desk()
+  const { createWaitingStore } = await page.browser()
   const sale = jsonWrite<{ id: string; photo?: string }>({ kind: 'sale', path: 'sales' })
   const handled: string[] = []
   let scope = 'till'
@@ -45,10 +46,13 @@ async function runTill(page: Page, photo: string | null) {
   )
   const { succeeded, unreadable } = await billing.resume()
   const alerts = await findAlerts(billing, { scope, endpoint: `${location.origin}/` })
+  const list = await new Promise((resolve) => {
+    createWaitingStore(billing).subscribe((state) => state.phase !== 'reading' && resolve(state))
+  })
 
   await new Promise((resolve) => (indexedDB.deleteDatabase('billonce:journal').onsuccess = resolve))
   const alertsAfterDeletion = await findAlerts(billing)
-  return { calls, succeeded, unreadable, isHandled: handled.includes('unhandled'), alerts, alertsAfterDeletion }
+  return { calls, succeeded, unreadable, isHandled: handled.includes('unhandled'), alerts, list, alertsAfterDeletion }
 }
 
 test('a lost file blocks only its own write, and raises an alert', async () => {
@@ -71,6 +75,7 @@ test('a lost file blocks only its own write, and raises an alert', async () => {
     unreadable: 3,
     isHandled: true,
     alerts: [{ reason: 'unreadable' }],
+    list: { phase: 'error', error: { fault: 'damaged' } },
     alertsAfterDeletion: [],
   })
 })
