@@ -19,15 +19,23 @@ const fs = node?.getBuiltinModule?.('node:fs')
 const os = node?.getBuiltinModule?.('node:os')
 
 if (node && fs && os) useNewJournalFile(node, fs, os.tmpdir())
-// There is no need to await the deletion: IndexedDB delays the next `open` until it has finished. Journals that are
-// still open close their connections, so they do not block it.
-else if ('indexedDB' in globalThis) indexedDB.deleteDatabase('billonce:journal')
+else if ('indexedDB' in globalThis) eraseBrowserJournal()
 
 // Find `expect` on `globalThis` instead of importing a test runner, which may not be installed. Without `globals:
 // true`, vitest stores `expect` under the symbol that @vitest/expect exports as GLOBAL_EXPECT.
 const globals = globalThis as unknown as Record<PropertyKey, { extend?(added: typeof matchers): void } | undefined>
 const expect = globals[Symbol.for('expect-global')] ?? globals['expect']
 expect?.extend?.(matchers)
+
+function eraseBrowserJournal(): void {
+  // There is no need to await the deletion: IndexedDB delays the next `open` until it has finished. Journals that are
+  // still open close their connections, so they do not block it.
+  indexedDB.deleteDatabase('billonce:journal')
+
+  // An earlier test page may have unloaded during a call. A worker has no `localStorage`.
+  for (const name of Object.keys(globalThis.localStorage ?? {}))
+    if (name.startsWith('billonce:unstored:"billonce:journal"')) localStorage.removeItem(name)
+}
 
 function useNewJournalFile(process: NodeJS.Process, files: FileSystem, parent: string): void {
   // ephemeral-disk.ts recognizes the folder by its name, so that tests on a host such as Heroku log no warning.

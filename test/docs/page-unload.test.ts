@@ -25,6 +25,7 @@ const APP = `
   globalThis.spend = (background) => billing.consumeCredits({ amount: 5, account: customer }, { operationId: 'job-1', background })
   globalThis.billing = billing
   globalThis.shared = createBillingClient({ baseUrl: location.origin, scope, credentials, journal })
+  globalThis.limited = createBillingClient({ baseUrl: location.origin, scope, journal, maxBacklog: 1, credentials: () => undefined })
   globalThis.record = (operationId, quantity) => billing.recordUsage({ meter: 'km', quantity, customer }, { operationId })
 
   globalThis.nowMs = 0
@@ -40,6 +41,7 @@ function blockJournal(): Promise<unknown> {
   return new Promise((resolve) => {
     const opening = indexedDB.open('billonce:journal')
     opening.onsuccess = () => {
+      opening.result.onversionchange = () => opening.result.close()
       const store = opening.result.transaction('entries', 'readwrite').objectStore('entries')
       const keepBusy = (): void => store.count().addEventListener('success', keepBusy)
       addEventListener('release', () => store.transaction.abort(), { once: true })
@@ -206,6 +208,100 @@ describe.skipIf(!findBrowser('chromium'))('a call that the journal has not store
 
     const cancel = "billing.cancel({ kind: 'credits', operationId: 'job-1' }).then(({ status }) => status)"
     expect(await first.run(cancel)).toBe('canceled')
+  })
+
+  test('is not rejected by maxBacklog once another tab can bill its copy', { tags: 'full' }, async () => {
+    const { openTab, block, release, hideTabs, waitForSlices, listBilled } = await setUp()
+    const queue = (km: number) =>
+      `limited.recordUsage({ meter: 'km', quantity: ${km}, customer: 'ada' }, { operationId: 'trip-${km}', background: true })
+        .then(({ status }) => status, ({ name }) => name)`
+    const other = await openTab('ada&idle')
+    const tab = await openTab('ada&idle')
+    await tab.run(queue(1))
+    expect(await tab.run(queue(2)), 'without a copy').toBe('BackpressureError')
+
+    await block()
+    await other.run("onstorage = () => (globalThis.moving ??= billing.find({ kind: 'usage', operationId: 'trip-3' }))")
+    await tab.run(`void (globalThis.result = ${queue(3)})`)
+    await hideTabs()
+    await other.waitFor('Boolean(globalThis.moving)')
+    await release()
+    const result = await tab.run('result')
+    await other.run('moving.then(() => billing.resume())')
+
+    await waitForSlices(0)
+    await expect.poll(listBilled, PATIENCE).toEqual(['ada 1', 'ada 3'])
+    expect(result).toBe('queued')
+  })
+
+  test('may be sent later, says the error of a full journal', { tags: 'full' }, async () => {
+    const { openTab, hideTabs } = await setUp()
+    const tab = await openTab('ada&idle')
+    await tab.run("IDBObjectStore.prototype.put = () => { throw new DOMException('', 'QuotaExceededError') }")
+    await tab.run(
+      "addEventListener('visibilitychange', () => record('trip-1', 1).catch((error) => (globalThis.error = error)))",
+    )
+
+    await hideTabs()
+
+    await tab.waitFor("globalThis.error?.fault === 'full'")
+    expect(await tab.run('error.message')).toContain('may be stored, and sent later')
+  })
+
+  test('gets no second key if its ID or meter looks like a stored one', { tags: 'full' }, async () => {
+    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+    const tab = await openTab('ada')
+    await tab.run("record('caf\\u00e9', 1).then(() => record('trip-2', 2))")
+    await block()
+    await tab.run(`onpagehide = () => {
+      record('cafe\\u0301', 1)
+      billing.recordUsage({ meter: 'km\\u200b', quantity: 2, customer: 'ada' }, { operationId: 'trip-2' })
+      record('trip-3', 3)
+    }`)
+    await tab.navigate('/away')
+    await release()
+
+    const next = await openTab('ada')
+    await next.waitUntilSent()
+    await waitForSlices(0)
+    expect(listBilled()).toEqual(['ada 1', 'ada 2', 'ada 3'])
+  })
+
+  test('is billed once if the app also keeps it, and repeats the call at launch', { tags: 'full' }, async () => {
+    const { openTab, block, release, waitForSlices, listBilled } = await setUp()
+    const recordSlice = `billing.recordUsage(JSON.parse(localStorage.slice), { operationId: 'slice-1', background: true })
+      .then(() => localStorage.removeItem('slice'))`
+    const tab = await openTab('ada')
+    await block()
+    await tab.run(`onpagehide = () => {
+      localStorage.slice = JSON.stringify({ meter: 'km', quantity: 7, customer: 'ada', occurredAt: new Date() })
+      ${recordSlice}
+    }`)
+    await tab.navigate('/away')
+    await waitForSlices(2)
+    await release()
+
+    const next = await openTab('ada')
+    await next.run(recordSlice)
+    await next.waitUntilSent()
+    await waitForSlices(0)
+    expect(listBilled()).toEqual(['ada 7'])
+  })
+
+  test("survives deleteDatabase, but not the manual's eraseJournal", { tags: 'full' }, async () => {
+    const { openTab, block, release, waitForSlices } = await setUp()
+    const erase = blocksOf(textOf('docs/personal-data.md'), 'js').find(({ code }) => code.includes('eraseJournal'))
+    const tab = await openTab('ada')
+    await block()
+    await tab.run("localStorage.theme = 'dark'; onpagehide = () => record('trip-1', 1)")
+    await tab.navigate('/away')
+    await release()
+
+    await tab.run("new Promise((resolve) => (indexedDB.deleteDatabase('billonce:journal').onsuccess = resolve))")
+    await waitForSlices(2)
+
+    await tab.run(`${erase?.code}; eraseJournal()`)
+    expect(await tab.run('Object.keys(localStorage).join()')).toBe('theme')
   })
 
   test('needs a decision if its event is older than the journal', { tags: 'full' }, async () => {

@@ -13,6 +13,10 @@ async function payOrder(): Promise<Receiver> {
 test('the setup file isolates journals, so an order from an earlier test file is charged again', async () => {
   await payOrder()
   expect((await payOrder()).ledger.effects).toHaveLength(0)
+  localStorage.setItem('billonce:unstored:"billonce:journal"order-2', '')
+
   await import('billonce/testing/setup')
+
+  expect(Object.keys(localStorage).join()).not.toContain('order-2')
   expect(await payOrder()).toHaveOneEffect()
 })

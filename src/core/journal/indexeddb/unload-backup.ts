@@ -112,9 +112,12 @@ export function createUnloadBackup(
     if (mayBeUnloading) tryInPage(save)
     else unsaved.add(save)
 
-    return () => {
-      unsaved.delete(save)
-      if (removeSaved) tryInPage(removeSaved)
+    return {
+      hasCopy: () => removeSaved !== undefined,
+      end() {
+        unsaved.delete(save)
+        if (removeSaved) tryInPage(removeSaved)
+      },
     }
   }
 

@@ -1,0 +1,46 @@
+/** Opens a call's entry so that a browser's journal keeps it, even if the page unloads meanwhile. */
+import { BackpressureError, JournalUnavailableError } from '../errors.ts'
+import { MAY_BE_STORED } from '../journal/journal.ts'
+import { unloadGuards } from '../journal/unload-guard.ts'
+import { initEntry } from '../model/entry/entry.ts'
+import type { JournalEntry } from '../model/entry/entry.ts'
+import type { WriteContext } from './context.ts'
+import { buildEntryDraft, markIfQueuedCharge, needsSpellingCheck, openEntry } from './open-entry.ts'
+import type { Call, Opened, OpenOptions } from './open-entry.ts'
+
+/** Like {@link openEntry}. */
+export function openGuardedEntry(context: WriteContext, call: Call, options: OpenOptions): Promise<Opened> {
+  const store: { readonly insert: object } = context.journal.store
+  const guarded = unloadGuards.get(store.insert)?.(() => buildCopy(context, call))
+  const opening = openEntry(context, call, options)
+  if (!guarded) return opening
+
+  // Another tab may bill a copy at any moment. So once there is one, no error may say that nothing was stored.
+  return opening
+    .catch((error: unknown) => {
+      if (guarded.hasCopy() && error instanceof BackpressureError) return openEntry(context, call)
+      throw error
+    })
+    .catch((error: unknown) => {
+      const lacksWarning = error instanceof JournalUnavailableError && !error.message.endsWith(MAY_BE_STORED)
+      if (guarded.hasCopy() && lacksWarning) error.message += MAY_BE_STORED
+      throw error
+    })
+    .finally(guarded.end)
+}
+
+/** The next page stores the copy only if its operation is new, so it needs none of the rules for a repeated call. */
+function buildCopy(context: WriteContext, call: Call): JournalEntry | undefined {
+  const { journal } = context
+
+  // Usage has already happened. But a customer who leaves while the app waits for a payment gets nothing for it.
+  if (call.operation.kind !== 'usage' && !call.background) return undefined
+
+  // There is no time to search the journal for a look-alike ID, and another spelling would get a second key.
+  if (needsSpellingCheck(call)) return undefined
+
+  const draft = buildEntryDraft(context, call, { revision: call.revision ?? 1 })
+  const entry = markIfQueuedCharge(initEntry(draft, journal.clock.nowMs()), call)
+  journal.setHandlerState(undefined, entry)
+  return entry
+}
