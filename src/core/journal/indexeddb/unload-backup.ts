@@ -30,6 +30,9 @@ export function createUnloadBackup(
   /** The lengths of the items that this page has saved or found, by name. */
   const lengths = new Map<string, number>()
   const moves = new Set<Promise<unknown>>()
+  /** Kept, because in WebKit the global `localStorage` is null once the page has called `window.close()`. */
+  let storage: Storage | undefined
+  const getStorage = (): Storage => (storage ??= localStorage)
   let hasStarted = false
   let hasLooked = false
   let mayBeUnloading = false
@@ -56,11 +59,11 @@ export function createUnloadBackup(
 
   function remove(name: string): void {
     lengths.delete(name)
-    localStorage.removeItem(name)
+    getStorage().removeItem(name)
   }
 
   async function move(name: string): Promise<void> {
-    const text = localStorage.getItem(name) ?? ''
+    const text = getStorage().getItem(name) ?? ''
     lengths.set(name, text.length)
     await insert(decodeEntry(text))
     remove(name)
@@ -75,7 +78,7 @@ export function createUnloadBackup(
       onHide()
     }
 
-    for (const name of Object.keys(localStorage)) {
+    for (const name of Object.keys(getStorage())) {
       if (!name.startsWith(prefix) || lengths.has(name)) continue
 
       // An entry that cannot be moved, as on a full disk, stays for the next page.
@@ -102,9 +105,9 @@ export function createUnloadBackup(
       const text = encodeEntry(entry)
       const total = [...lengths.values()].reduce((sum, length) => sum + length, text.length)
       // As in the journal, the first call for an operation stands.
-      if (localStorage.getItem(name) || total > MAX_SAVED_CHARACTERS) return
+      if (getStorage().getItem(name) || total > MAX_SAVED_CHARACTERS) return
 
-      localStorage.setItem(name, text)
+      getStorage().setItem(name, text)
       lengths.set(name, text.length)
       removeSaved = () => remove(name)
     }
