@@ -27,11 +27,12 @@ while [ -e "$1" ] && [ "$tries" -lt 50 ]; do
 done
 `
 
-// After a kill, Firefox would restore the previous tabs next to ours, and after several kills offer safe mode. The
-// other preferences turn off processes and traffic that only slow the start.
+// After a kill, Firefox would restore the previous tabs next to ours, and after several kills offer safe mode. Tests open
+// tabs without a click. The other preferences turn off processes and traffic that only slow the start.
 const firefoxPreferences = `
 user_pref('browser.sessionstore.resume_from_crash', false);
 user_pref('toolkit.startup.max_resumed_crashes', -1);
+user_pref('dom.disable_open_during_load', false);
 user_pref('browser.shell.checkDefaultBrowser', false);
 user_pref('browser.aboutwelcome.enabled', false);
 user_pref('datareporting.policy.dataSubmissionEnabled', false);

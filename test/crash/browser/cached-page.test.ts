@@ -94,3 +94,37 @@ test.each(engines)('%s: a running write is aborted, except in Chromium', async (
   expect(await browser.run(countAborts)).toBe(engine === 'chromium' ? 0 : 1)
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
+
+/** Runs in the page: fires `pagehide` during a call's write, whose events are then dropped, as in Firefox's cache. */
+async function loseEvents(page: Page): Promise<unknown[]> {
+  const { createBillingClient } = await page.billonce()
+  const billing = createBillingClient({ baseUrl: location.origin, scope: 'ada' })
+  await billing.resume()
+
+  const results = []
+  for (const operationId of ['running', 'committing']) {
+    const put = Reflect.get(IDBObjectStore.prototype, 'put')
+    IDBObjectStore.prototype.put = function (...args) {
+      IDBObjectStore.prototype.put = put
+      const request = put.apply(this, args)
+      Object.assign(this.transaction, { oncomplete: null, onabort: null })
+      if (operationId === 'committing') this.transaction.commit()
+      dispatchEvent(new PageTransitionEvent('pagehide', { persisted: true }))
+      return request
+    }
+
+    const call = () => billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId })
+    results.push(await call().then(({ status }) => status, String))
+    await call()
+  }
+  return results
+}
+
+test.runIf(engines.includes('firefox'))('firefox: a page that is back does not wait for lost events', async () => {
+  await using browser = await openRealBrowser('firefox')
+  const fakeApi = createFakeApi()
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
+
+  expect(await browser.run(loseEvents)).toEqual(['succeeded', expect.stringMatching(/page was left.*may be stored/)])
+  expect(fakeApi.ledger.effects).toHaveLength(2)
+})

@@ -36,3 +36,27 @@ test.each(engines)('%s: usage that is recorded as the page unloads is billed on 
 
   await expect.poll(() => fakeApi.ledger.effects.length).toBe(6)
 })
+
+/** Runs in the page: opens a tab right after each call. */
+async function recordAndOpenTab(page: Page): Promise<void> {
+  const { createBillingClient } = await page.billonce()
+  const billing = createBillingClient({ baseUrl: location.origin, scope: 'ada', operationIds: 'local' })
+  await billing.resume()
+
+  const calls = []
+  for (const operationId of ['click-1', 'click-2', 'click-3']) {
+    calls.push(billing.recordUsage({ meter: 'clicks', quantity: 1 }, { operationId, background: true }))
+    open('/help', '_blank', 'noopener')
+  }
+  await Promise.all(calls)
+}
+
+test.runIf(engines.includes('firefox'))('firefox: a call is stored although its click also opens a tab', async () => {
+  await using browser = await openRealBrowser('firefox')
+  const fakeApi = createFakeApi()
+  browser.handle('/v1/', (request) => fakeApi.fetch(request))
+
+  await browser.run(recordAndOpenTab)
+
+  await expect.poll(() => fakeApi.ledger.effects.length).toBe(3)
+})
