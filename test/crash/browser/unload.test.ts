@@ -45,6 +45,8 @@ async function recordAndOpenTab(page: Page): Promise<void> {
 
   const calls = []
   for (const operationId of ['click-1', 'click-2', 'click-3']) {
+    // Firefox ends the transaction early only if a timer has woken this code.
+    await new Promise((resolve) => setTimeout(resolve, 100))
     calls.push(billing.recordUsage({ meter: 'clicks', quantity: 1 }, { operationId, background: true }))
     open('/help', '_blank', 'noopener')
   }
