@@ -131,7 +131,7 @@ export class Sender {
 
     // While retries get error responses, writes that have just failed go last, because one more error of an older write
     // does not lengthen the backoff (`isFreeRetry`). A timeout does, so then they must not wait behind writes that hang.
-    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, retry.failure === 'error' ? throttle.changedAtMs : Infinity)
+    if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, retry.failure === 'error' ? throttle.recoveredAtMs : Infinity)
     if (this.#stops.isWary) this.#stops.updateWariness(queue.has('first'))
     this.credentials.endIfResponded(this.#deliveries.pause.responses)
 
