@@ -48,6 +48,7 @@ export function followFiles(root: string) {
         const isPage = target.endsWith('.md') && !/^(src|test)\//.test(target)
 
         if (documented) token.attrSet('href', `/api/${documented.url}`)
+        else if (target === 'docs/README.md') token.attrSet('href', `/index.md${anchor}`)
         else if (isPage) token.attrSet('href', `/${target.replace(/^docs\//, '')}${anchor}`)
         else token.attrSet('href', `/source/${target}.txt`)
 

@@ -14,8 +14,9 @@ export async function writeLlmsText({ srcDir, outDir, pages, site }: SiteConfig<
   for (const group of site.themeConfig.sidebar as DefaultTheme.SidebarItem[]) {
     lines.push('', `## ${group.text}`, '')
     for (const { text, link } of listPages(group)) {
-      const folder = existsSync(join(srcDir, `docs${link}.md`)) ? 'markdown/docs' : 'markdown'
-      lines.push(`- [${text}](${folder}${link}.md)`)
+      const file = link === '/index' ? '/README.md' : `${link}.md`
+      const folder = existsSync(join(srcDir, 'docs', file)) ? 'markdown/docs' : 'markdown'
+      lines.push(`- [${text}](${folder}${file})`)
     }
   }
   writeFileSync(join(outDir, 'llms.txt'), `${lines.join('\n')}\n`)

@@ -107,8 +107,8 @@ test.each(['scripts/serve-docs.mjs examples/checkout', 'examples/checkout/serve.
   },
 )
 
-test('the home page shows the first program of the README', () => {
-  const [program] = blocksOf(textOf('docs/index.md'), 'js')
+test('"Getting started" shows the first program of the README', () => {
+  const [program] = blocksOf(textOf('docs/getting-started.md'), 'js')
   expect(program?.code).toContain('createBillingClient(')
   expect(textOf('README.md')).toContain(`\n${program?.code}\n\`\`\``)
 })

@@ -12,7 +12,7 @@ import { copyTree } from '../support/files.ts'
 
 test('every relative link and image of a packed page leads to a packed file', () => {
   const packed = listPackedFiles()
-  expect(packed).toEqual(expect.arrayContaining(['README.md', 'SECURITY.md', 'docs/index.md']))
+  expect(packed).toEqual(expect.arrayContaining(['README.md', 'SECURITY.md', 'docs/README.md']))
 
   const dead = packed
     .filter((path) => path.endsWith('.md'))
