@@ -75,7 +75,7 @@ async function runJob(): Promise<JobResult> {
   }
   const scope = { ...billonce, billing, pool, deliverAll: deliverAndMeasure, listExports: () => rows }
   const job = await runBlock<() => Promise<void>>(
-    'docs/usage.md',
+    'docs/guides/worker/usage-worker.md',
     'listExports',
     scope,
     'job',

@@ -1,6 +1,7 @@
 /**
- * Compares the nightly job of docs/usage.md with a plain loop that marks each row as billed. It runs in real time, for
- * over half an hour. The programs mostly wait for the API, so they all run at once, each in its own process.
+ * Compares the nightly job of docs/guides/worker/usage-worker.md with a plain loop that marks each row as billed. It
+ * runs in real time, for over half an hour. The programs mostly wait for the API, so they all run at once, each in its
+ * own process.
  */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'

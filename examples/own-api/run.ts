@@ -1,6 +1,6 @@
 /**
  * Serves an Express route for client.ts. It loses the first response, and kills the client during the second. The route
- * checks neither the user nor the balance, so copy yours from docs/server.md.
+ * checks neither the user nor the balance, so copy yours from docs/guides/own-api/server.md.
  */
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'

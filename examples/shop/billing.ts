@@ -1,4 +1,4 @@
-/** Charges an order, and ships it once it is paid. For 3-D Secure, see docs/your-own-api.md. */
+/** Charges an order, and ships it once it is paid. For 3-D Secure, see docs/guides/own-api/your-own-api.md. */
 import { apiDialect, createBillingClient } from 'billonce'
 import type { Outcome } from 'billonce'
 import { markPaid } from './orders.ts'

@@ -8,10 +8,10 @@ import { runBlock } from './run-block.ts'
 virtualTime()
 
 test.for([
-  ['docs/usage.md', 'checkBilling', 'checkBilling()'],
-  ['docs/offline.md', 'reportAlerts', 'undefined'],
-  ['docs/serverless.md', 'CRON_SECRET', 'GET(request).catch(() => {})'],
-  ['docs/serverless.md', 'alarm()', 'new Account().alarm().catch(() => {})'],
+  ['docs/guides/worker/usage-worker.md', 'checkBilling', 'checkBilling()'],
+  ['docs/guides/mobile/offline-apps.md', 'reportAlerts', 'undefined'],
+  ['docs/production/serverless.md', 'CRON_SECRET', 'GET(request).catch(() => {})'],
+  ['docs/production/serverless.md', 'alarm()', 'new Account().alarm().catch(() => {})'],
 ] as const)('%s: the block with %s notifies the team', async ([page, marker, call]) => {
   const journal = postgresJournal({ pool: { connect: () => Promise.reject(new Error('down')) }, schema: 'billonce' })
   const { billing } = setUp({ journal })

@@ -1,4 +1,4 @@
-/** Takes the backend and the page of docs/stripe.md through an ordinary week. */
+/** Takes the backend and the page of docs/addons/stripe/card-payments.md through an ordinary week. */
 // React DOM remembers the document that it finds when it loads, so this file must not share a process.
 // @vitest-environment-options { "process": "card-week" }
 // @module-tag full
@@ -26,7 +26,7 @@ const reactStripe = await import('@stripe/react-stripe-js')
 
 type Props = { order: string; amount: number }
 
-const PAGE = 'docs/stripe.md'
+const PAGE = 'docs/addons/stripe/card-payments.md'
 
 virtualTime()
 

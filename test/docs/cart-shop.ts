@@ -1,4 +1,6 @@
-/** What the tests of docs/checkout-cart.md share: a payment page's requests, and a checkout at a fake provider. */
+/**
+ * What the tests of docs/guides/checkout/carts.md share: a payment page's requests, and a checkout at a fake provider.
+ */
 import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { checkoutRoutes } from 'billonce/checkout'
@@ -8,7 +10,7 @@ import type { FakeProvider } from '../support/providers/index.ts'
 import { TABLES } from './card-shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
-export const PAGE = 'docs/checkout-cart.md'
+export const PAGE = 'docs/guides/checkout/carts.md'
 export const RETURN_URL = 'https://shop.example/order'
 
 export const findSql = (marker: string): string =>

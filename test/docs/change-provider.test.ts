@@ -1,4 +1,4 @@
-/** Follows "Change your provider" of docs/moving.md, from Mollie to Razorpay on one journal. */
+/** Follows "Change your provider" of docs/production/moving.md, from Mollie to Razorpay on one journal. */
 import { createBillingClient, memoryJournal, NotFoundError } from 'billonce'
 import { checkoutRoutes, checkoutWebhook, mollie, razorpay } from 'billonce/checkout'
 import { expect, onTestFinished, test, vi } from 'vitest'

@@ -1,4 +1,4 @@
-/** Runs the SQL of docs/checkout-cart.md, and its block for card tokens, on PostgreSQL. */
+/** Runs the SQL of docs/guides/checkout/carts.md, and its block for card tokens, on PostgreSQL. */
 import { NotFoundError, NotSucceededError } from 'billonce'
 import { checkoutCom } from 'billonce/checkout'
 import pg from 'pg'

@@ -92,7 +92,7 @@ test('the React page charges once', async () => {
   vi.stubGlobal('useElements', () => Reflect.get(globalThis, 'elements'))
   type Page = { OrderPage: FunctionComponent<{ order: string; amount: number }> }
 
-  const { OrderPage } = await load<Page>('docs/stripe.md', 'tsx', 'OrderPage')
+  const { OrderPage } = await load<Page>('docs/addons/stripe/card-payments.md', 'tsx', 'OrderPage')
   const root = createRoot(find('main'))
   onTestFinished(() => root.unmount())
   root.render(createElement(StrictMode, null, createElement(OrderPage, { order: 'order-990', amount: 4800 })))
@@ -118,7 +118,7 @@ test('the React page with card fields shows their error, and charges once', asyn
   }))
 
   type Page = { CardPage: FunctionComponent<{ order: string; amount: number }> }
-  const { CardPage } = await load<Page>('docs/stripe.md', 'tsx', 'CardPage')
+  const { CardPage } = await load<Page>('docs/addons/stripe/card-payments.md', 'tsx', 'CardPage')
   const root = createRoot(find('main'))
   onTestFinished(() => root.unmount())
   root.render(createElement(StrictMode, null, createElement(CardPage, { order: 'order-988', amount: 4800 })))
@@ -131,7 +131,11 @@ test('the React page with card fields shows their error, and charges once', asyn
 test('the React component for any provider charges once', async () => {
   shop.orders.set('order-989', { amount: 4800, currency: 'eur' })
   const props = { order: 'order-989', amount: 4800, createToken }
-  const { Pay } = await load<{ Pay: FunctionComponent<typeof props> }>('docs/checkout-page.md', 'tsx', 'Pay')
+  const { Pay } = await load<{ Pay: FunctionComponent<typeof props> }>(
+    'docs/guides/checkout/payment-page.md',
+    'tsx',
+    'Pay',
+  )
   const root = createRoot(find('main'))
   onTestFinished(() => root.unmount())
   root.render(createElement(Pay, props))
@@ -147,7 +151,7 @@ test('the page without a framework charges once', async () => {
   vi.stubGlobal('createToken', createToken)
   vi.stubGlobal('order', { id: 'order-991', amount: 4800, currency: 'eur' })
 
-  await load('docs/browser-checkout.md', 'ts', 'createPaymentStore', 'createToken')
+  await load('docs/guides/checkout/browser-checkout.md', 'ts', 'createPaymentStore', 'createToken')
   await runCheckout()
   expect(find('button').disabled).toBe(true)
   expect(find('a').hidden).toBe(true)
@@ -156,7 +160,7 @@ test('the page without a framework charges once', async () => {
 test('the Vue composable pays, and follows a change of the order', async () => {
   type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
 
-  const { usePayment } = await load<Page>('docs/checkout-page.md', 'ts', 'usePayment')
+  const { usePayment } = await load<Page>('docs/guides/checkout/payment-page.md', 'ts', 'usePayment')
   // The page without a framework never unsubscribes from order-991, and stores of one order share their state.
   shop.orders.set('order-993', { amount: 5000, currency: 'eur' })
   const order = ref('order-993')
@@ -184,7 +188,7 @@ test('the Svelte page pays after a decline', { tags: ['long'], timeout: 300_000 
   const { compile } = createRequire(join(app, 'package.json'))('svelte/compiler') as Compiler
   writeFileSync(
     join(app, 'Pay.js'),
-    compile(blocksOf(textOf('docs/checkout-page.md'), 'svelte')[0]?.code ?? '', {}).js.code,
+    compile(blocksOf(textOf('docs/guides/checkout/payment-page.md'), 'svelte')[0]?.code ?? '', {}).js.code,
   )
   const outfile = join(folder, 'svelte.js')
   const contents = "export { mount, unmount } from 'svelte'; export { default as Pay } from './Pay.js'"
@@ -214,7 +218,7 @@ test('the Svelte page pays after a decline', { tags: ['long'], timeout: 300_000 
 describe("a guest's token", () => {
   type Server = { getOrderUrl: (id: string) => string; canReadOrder: (id: string, request: Request) => boolean }
   const price = { amount: 4800, currency: 'eur' }
-  const loadServer = () => load<Server>('docs/checkout-page.md', 'ts', 'canReadOrder')
+  const loadServer = () => load<Server>('docs/guides/checkout/payment-page.md', 'ts', 'canReadOrder')
   let pageLoads = 0
 
   async function openGuestShop(): Promise<Server> {
@@ -242,7 +246,12 @@ describe("a guest's token", () => {
     history.replaceState(null, '', pathname + search)
     pageLoads += 1
     type Page = { fetchWithToken: typeof fetch }
-    const { fetchWithToken } = await load<Page>('docs/checkout-page.md', 'ts', `page${pageLoads}`, 'fetchWithToken')
+    const { fetchWithToken } = await load<Page>(
+      'docs/guides/checkout/payment-page.md',
+      'ts',
+      `page${pageLoads}`,
+      'fetchWithToken',
+    )
 
     // Stores with the same URL and order share their state, which a page load must not inherit.
     const options = { url: `/billing${pageLoads}`, order: pathname.replace('/orders/', ''), journal: memoryJournal() }

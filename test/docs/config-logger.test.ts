@@ -1,4 +1,4 @@
-/** Runs the loggers that docs/journals.md advises for a config module. */
+/** Runs the loggers that docs/production/journals.md advises for a config module. */
 // @module-tag full
 import { writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
@@ -6,7 +6,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { billonce, makeJournal, temporaryFolder } from '../cli/cli.ts'
 import { textOf } from './markdown.ts'
 
-const findCode = (pattern: RegExp) => pattern.exec(textOf('docs/journals.md'))?.[1]
+const findCode = (pattern: RegExp) => pattern.exec(textOf('docs/production/journals.md'))?.[1]
 const createWinston = (transport?: string) => `winston.createLogger({ transports: [${transport}] })`
 
 test.for([

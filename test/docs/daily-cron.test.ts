@@ -1,4 +1,6 @@
-/** What docs/serverless.md says about a checkout whose cron job runs only daily. No client calls `start()`. */
+/**
+ * What docs/production/serverless.md says about a checkout whose cron job runs only daily. No client calls `start()`.
+ */
 import type { BillingClientOptions } from 'billonce'
 import { checkoutWebhook } from 'billonce/checkout'
 import { expect, test, vi } from 'vitest'

@@ -47,7 +47,12 @@ describe('stripePayments', () => {
   async function startChallenge() {
     const fake = createStripe()
     const code = GIVEN + examplesOf(textOf('src/addons/stripe/stripe.ts'))[0]!.code
-    const shop = await Guide.start<Shop>({ database: await newDatabase(), fake, page: 'docs/stripe.md', code })
+    const shop = await Guide.start<Shop>({
+      database: await newDatabase(),
+      fake,
+      page: 'docs/addons/stripe/card-payments.md',
+      code,
+    })
     await shop.query("INSERT INTO orders VALUES ('order-991', 'anna', 5000)")
     const paymentMethod = fake.token('pm_card_threeDSecure2Required')
     const charge = { operationId: 'order-991', amount: 5000, currency: 'eur', paymentMethod }

@@ -1,4 +1,4 @@
-/** Runs the code of docs/errors.md and docs/events.md. */
+/** Runs the code of docs/reference/errors.md and docs/reference/events.md. */
 import * as billonce from 'billonce'
 import { status } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
@@ -12,7 +12,10 @@ async function loadJob(billing: billonce.BillingClient) {
   const notifyTeam = vi.fn<(message: string) => void>()
   const scope = { ...billonce, billing, notifyTeam }
 
-  return { queueCharge: await runBlock<QueueCharge>('docs/errors.md', 'queueCharge', scope, 'queueCharge'), notifyTeam }
+  return {
+    queueCharge: await runBlock<QueueCharge>('docs/reference/errors.md', 'queueCharge', scope, 'queueCharge'),
+    notifyTeam,
+  }
 }
 
 test('the catch example reports a changed amount, rethrows bad input, and charges once', async () => {
@@ -50,7 +53,7 @@ test('the catch example retries after a full backlog, a failed journal and a shu
 test('the listener logs a suspicious ID, and nothing for an ordinary charge', async () => {
   const { billing } = setUp()
   const warn = vi.fn<typeof console.warn>()
-  await runBlock('docs/events.md', 'billing.subscribe', { billing, console: { warn } }, 'unsubscribe')
+  await runBlock('docs/reference/events.md', 'billing.subscribe', { billing, console: { warn } }, 'unsubscribe')
 
   for (const operationId of ['order-1', 'seat:None:2026-12'])
     await settled(billing.charge({ amount: 500, currency: 'usd' }, { operationId }))

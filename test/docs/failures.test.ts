@@ -1,4 +1,4 @@
-/** The failures that docs/failures.md describes. Killed processes and closed tabs are tested in test/crash. */
+/** The failures that docs/retry-rules.md describes. Killed processes and closed tabs are tested in test/crash. */
 import { JournalUnavailableError, memoryJournal, OperationConflictError, standard } from 'billonce'
 import type { Outcome } from 'billonce'
 import { recordEvidence } from 'billonce/admin'

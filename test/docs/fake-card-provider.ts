@@ -1,4 +1,7 @@
-/** The imaginary provider that "Another provider" in docs/card-providers.md describes. It replays its first response to a key. */
+/**
+ * The imaginary provider that "Another provider" in docs/guides/checkout/providers.md describes. It replays its first
+ * response to a key.
+ */
 const PAYMENTS_URL = 'https://api.example.com/payments'
 
 export const CHALLENGE_MS = 15 * 60_000

@@ -1,4 +1,4 @@
-/** Runs the server recipes of docs/stripe-setup.md, each as a process. Next.js is in next.test.ts. */
+/** Runs the server recipes of docs/addons/stripe/setup.md, each as a process. Next.js is in next.test.ts. */
 // @module-tag full
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -15,7 +15,7 @@ import { blocksOf, textOf } from './markdown.ts'
 import { expectBillingRoutes, startApp } from './served-app.ts'
 
 function findRecipe(packageName: string): string {
-  const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf('docs/stripe-setup.md'), language))
+  const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf('docs/addons/stripe/setup.md'), language))
   return blocks.find(({ code }) => code.includes(`from '${packageName}'`))!.code
 }
 

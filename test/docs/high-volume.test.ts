@@ -1,4 +1,4 @@
-/** Runs the counter and the batch format that docs/high-volume.md shows. */
+/** Runs the counter and the batch format that docs/guides/worker/high-volume.md shows. */
 import { compileFunction } from 'node:vm'
 import { createBillingClient, memoryJournal } from 'billonce'
 import { buildbase } from 'billonce/buildbase'
@@ -10,7 +10,7 @@ import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 
-const PAGE = 'docs/high-volume.md'
+const PAGE = 'docs/guides/worker/high-volume.md'
 
 test('the test kit’s fake server speaks the documented batch format', async () => {
   const [block] = blocksOf(textOf(PAGE), 'text')

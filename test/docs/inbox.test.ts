@@ -1,4 +1,4 @@
-/** Runs the GitHub and SQLite examples of docs/webhooks.md. readme.test.ts compiles its TypeScript. */
+/** Runs the GitHub and SQLite examples of docs/addons/inbox.md. readme.test.ts compiles its TypeScript. */
 import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -14,7 +14,7 @@ afterAll(() => removeTree(folder))
 
 /** Runs the code block that contains this string. */
 async function run(text: string, change: (code: string) => string): Promise<unknown> {
-  const block = blocksOf(textOf('docs/webhooks.md'), 'ts').find(({ code }) => code.includes(text))
+  const block = blocksOf(textOf('docs/addons/inbox.md'), 'ts').find(({ code }) => code.includes(text))
   const path = join(folder, `${text.replaceAll(/\W/g, '')}.ts`)
   writeFileSync(path, change(block?.code ?? expect.fail(`There is no block with ${text}.`)))
   return await import(/* @vite-ignore */ pathToFileURL(path).href)

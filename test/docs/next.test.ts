@@ -59,7 +59,9 @@ describe.runIf(canRun)('examples/nextjs', { tags: 'long', timeout: 180_000 }, ()
     folder = installApp('nextjs', 'examples')
     copyTree(join(repositoryRoot, 'test/apps/next-form'), folder)
     mkdirSync(dirname(join(folder, FORM_ROUTE)), { recursive: true })
-    const route = blocksOf(textOf('docs/stripe-setup.md'), 'typescript').find(({ code }) => code.includes(FORM_ROUTE))
+    const route = blocksOf(textOf('docs/addons/stripe/setup.md'), 'typescript').find(({ code }) =>
+      code.includes(FORM_ROUTE),
+    )
     writeFileSync(join(folder, FORM_ROUTE), route?.code.replace('lib/billing', 'lib/card-payments') ?? '')
     await promisify(execFile)(process.execPath, [NEXT, 'build'], { cwd: folder, env: BUILD_ENV }).catch(
       (error: unknown) => expect.fail(`${String(error)}\n${String(Object(error).stdout)}`),

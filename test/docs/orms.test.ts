@@ -1,4 +1,7 @@
-/** Runs the Drizzle program of docs/postgres.md. test/backend/orms/apps.test.ts runs the page's other adapters. */
+/**
+ * Runs the Drizzle program of docs/production/postgres.md. test/backend/orms/apps.test.ts runs the page's other
+ * adapters.
+ */
 // @module-tag long
 import { createBillingClient } from 'billonce'
 import { postgresJournal } from 'billonce/postgres'
@@ -26,7 +29,9 @@ test('the Drizzle program charges an order and fulfills a payment', { tags: ['lo
   vi.stubGlobal('fetch', stripe.fetch).stubGlobal('findOrder', () => undefined)
   const folder = join(repositoryRoot, '.cache/orms')
   mkdirSync(folder, { recursive: true })
-  const block = blocksOf(textOf('docs/postgres.md'), 'ts').find(({ code }) => code.includes('drizzleAdapter('))
+  const block = blocksOf(textOf('docs/production/postgres.md'), 'ts').find(({ code }) =>
+    code.includes('drizzleAdapter('),
+  )
   writeFileSync(join(folder, 'program.ts'), block?.code ?? '')
   const program = (await import(join(folder, 'program.ts'))) as Program
   const { pool, payments } = program

@@ -1,4 +1,7 @@
-/** Takes the sale of packs in docs/credits.md through the faults that need time. credits.test.ts has the others. */
+/**
+ * Takes the sale of packs in docs/addons/credits/ledger.md through the faults that need time. credits.test.ts has the
+ * others.
+ */
 // @module-tag full
 import type { Credits } from 'billonce/credits'
 import { status } from 'billonce/testing'
@@ -10,7 +13,7 @@ import { virtualTime } from '../support/world.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { Guide } from './stripe-guide.ts'
 
-const PAGE = 'docs/credits.md'
+const PAGE = 'docs/addons/credits/ledger.md'
 
 interface Exports {
   readonly credits: Credits

@@ -1,4 +1,7 @@
-/** Calls billonce as the page unloads, and runs the recipe of docs/offline-reference.md, in real tabs of Chromium. */
+/**
+ * Calls billonce as the page unloads, and runs the recipe of docs/guides/mobile/offline-details.md, in real tabs of
+ * Chromium.
+ */
 import { createFakeApi } from 'billonce/testing'
 import { build } from 'esbuild'
 import { describe, expect, onTestFinished, test } from 'vitest'
@@ -9,7 +12,9 @@ import { openRealBrowser } from '../support/real-browser.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 const PATIENCE = { timeout: 30_000 }
-const RECIPE = blocksOf(textOf('docs/offline-reference.md'), 'js').find(({ code }) => code.includes('saveSlice'))
+const RECIPE = blocksOf(textOf('docs/guides/mobile/offline-details.md'), 'js').find(({ code }) =>
+  code.includes('saveSlice'),
+)
 /** The test drives the recipe's clock and timer, so that quantities are exact. billonce keeps the real ones. */
 const APP = `
   import { createBillingClient } from 'billonce'
@@ -290,7 +295,9 @@ describe.skipIf(!findBrowser('chromium'))('a call that the journal has not store
 
   test("survives deleteDatabase, but not the manual's eraseJournal", { tags: 'full' }, async () => {
     const { openTab, block, release, waitForSlices } = await setUp()
-    const erase = blocksOf(textOf('docs/personal-data.md'), 'js').find(({ code }) => code.includes('eraseJournal'))
+    const erase = blocksOf(textOf('docs/production/personal-data.md'), 'js').find(({ code }) =>
+      code.includes('eraseJournal'),
+    )
     const tab = await openTab('ada')
     await block()
     await tab.run("localStorage.theme = 'dark'; onpagehide = () => record('trip-1', 1)")

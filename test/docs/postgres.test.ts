@@ -9,10 +9,10 @@ import { repositoryRoot } from '../support/bundle.ts'
 import { newDatabase } from '../support/postgres.ts'
 import { startSilentProxy } from '../support/silent-proxy.ts'
 import { setUp } from '../support/world.ts'
-import { blocksOf, textOf } from './markdown.ts'
+import { blocksOf, MANUAL, textOf } from './markdown.ts'
 import { runBlock } from './run-block.ts'
 
-const page = textOf('docs/postgres.md')
+const page = textOf('docs/production/postgres.md')
 
 test('the documented grants are sufficient', async () => {
   const server = await newDatabase()
@@ -56,7 +56,7 @@ async function setUpProxy() {
 test('the printed pool recovers after all its connections have got no response', async () => {
   const { proxy } = await setUpProxy()
   const scope = { Pool: pg.Pool, postgresJournal, process: { env: { DATABASE_URL: proxy.url } } }
-  const pool = await runBlock<pg.Pool>('docs/postgres.md', 'postgresJournal(', scope, 'pool')
+  const pool = await runBlock<pg.Pool>('docs/production/postgres.md', 'postgresJournal(', scope, 'pool')
 
   proxy.silenceAt(/^/, Infinity)
   void Promise.allSettled(Array.from({ length: 10 }, () => pool.query('SELECT 1')))
@@ -69,7 +69,7 @@ test('the printed pool recovers after all its connections have got no response',
 
 test('every printed pool has those settings, except in two short scripts', () => {
   const SETTINGS = /connectionTimeoutMillis: 30_000,\s+keepAlive: true,\s+keepAliveInitialDelayMillis: 10_000/
-  const blocks = globSync('docs/*.md', { cwd: repositoryRoot })
+  const blocks = globSync(MANUAL, { cwd: repositoryRoot })
     .flatMap((path) => ['ts', 'js'].flatMap((language) => blocksOf(textOf(path), language)))
     .map(({ code }) => code)
     .filter((code) => /new (?:pg\.)?Pool\(/.test(code) && !/checkServer\(|migratePostgresJournal\(/.test(code))
@@ -79,8 +79,8 @@ test('every printed pool has those settings, except in two short scripts', () =>
 })
 
 test.for([
-  ['placeOrder', 'docs/postgres.md', '(id) => placeOrder(id, 900)'],
-  ['spendOnce', 'docs/server.md', "(key) => spendOnce('ada', key, 1)"],
+  ['placeOrder', 'docs/production/postgres.md', '(id) => placeOrder(id, 900)'],
+  ['spendOnce', 'docs/guides/own-api/server.md', "(key) => spendOnce('ada', key, 1)"],
 ] as const)('a query_timeout in %s loses no later write', async ([marker, path, call]) => {
   const { direct, proxy } = await setUpProxy()
   await direct.query(`CREATE TABLE orders (id text, amount int); CREATE TABLE wallets (account text, credits int);

@@ -63,18 +63,18 @@ function readRows(page: string, column: string, heading?: string): readonly (rea
 }
 
 test.each([
-  ['BillingClientOptions', 'options.md', 'Client options'],
-  ['WriteOptions', 'options.md', 'Call options'],
-  ['RetryOptions', 'options.md', 'Retry options'],
-  ['ResumeOptions', 'options.md', 'Options of `resume()`'],
-  ['StandardOptions', 'options.md', 'Options of `standard()`'],
-  ['ApiWrite', 'your-own-api.md', 'Options of a route'],
+  ['BillingClientOptions', 'reference/options.md', 'Client options'],
+  ['WriteOptions', 'reference/options.md', 'Call options'],
+  ['RetryOptions', 'reference/options.md', 'Retry options'],
+  ['ResumeOptions', 'reference/options.md', 'Options of `resume()`'],
+  ['StandardOptions', 'reference/options.md', 'Options of `standard()`'],
+  ['ApiWrite', 'guides/own-api/your-own-api.md', 'Options of a route'],
 ])('every option of %s has a row in %s', (type, page, heading) => {
   expect(readRows(page, 'option', heading).flat().toSorted()).toEqual(listProperties(type).toSorted())
 })
 
 test('every option that apiDialect adds to standard() has a row', () => {
-  const documented = readRows('your-own-api.md', 'option', 'Options of `apiDialect`').flat()
+  const documented = readRows('guides/own-api/your-own-api.md', 'option', 'Options of `apiDialect`').flat()
   const known = new Set([...documented, ...listProperties('StandardOptions')])
 
   expect(listProperties('ApiDialectOptions').filter((name) => !known.has(name))).toEqual([])
@@ -87,12 +87,14 @@ test('every error class of every subpath has a row with its code', () => {
     .filter(({ name }) => name !== 'BillingError')
     .map(({ name }) => [name, listValues(name, 'code')[0]])
 
-  expect(Object.fromEntries(readRows('errors.md', 'class'))).toEqual(Object.fromEntries(errors))
+  expect(Object.fromEntries(readRows('reference/errors.md', 'class'))).toEqual(Object.fromEntries(errors))
 })
 
 test('every error code in the source, including the command line, has a row', () => {
   const codesOfNode = ['ERR_MODULE_NOT_FOUND', 'ERR_OUT_OF_RANGE', 'ERR_SSL_SSL', 'ERR_SSL_WRONG_VERSION_NUMBER']
-  const known = new Set([...readRows('errors.md', 'class'), ...readRows('errors.md', '`code`'), codesOfNode].flat())
+  const known = new Set(
+    [...readRows('reference/errors.md', 'class'), ...readRows('reference/errors.md', '`code`'), codesOfNode].flat(),
+  )
   const source = globSync('src/**/*.ts', { cwd: repositoryRoot }).map(textOf).join('\n')
   const codes = source.match(/(?<=')ERR_[A-Z_]+(?=')/g) ?? []
 
@@ -101,7 +103,7 @@ test('every error code in the source, including the command line, has a row', ()
 })
 
 test.each([
-  ['EvidenceRefusedError', 'errors.md', 'Why evidence is rejected'],
+  ['EvidenceRefusedError', 'reference/errors.md', 'Why evidence is rejected'],
   ['RevisionRefusedError', 'try-again.md', 'When the call throws'],
 ])('every reason of %s has a row in %s', (error, page, heading) => {
   expect(readRows(page, '`reason`', heading).flat().toSorted()).toEqual(listValues(error, 'reason').toSorted())
@@ -110,5 +112,5 @@ test.each([
 test('every event of a client and of stripePayments has a row', () => {
   const types = new Set([...listValues('BillingEvent', 'type'), ...listValues('PaymentEvent', 'type')])
 
-  expect(readRows('events.md', '`type`').flat().toSorted()).toEqual([...types].toSorted())
+  expect(readRows('reference/events.md', '`type`').flat().toSorted()).toEqual([...types].toSorted())
 })

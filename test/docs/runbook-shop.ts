@@ -1,4 +1,4 @@
-/** A shop whose operator follows docs/runbooks.md and docs/personal-data.md. */
+/** A shop whose operator follows docs/production/runbooks.md and docs/production/personal-data.md. */
 import { createBillingClient, jsonWrite } from 'billonce'
 import type { BillingClientOptions, ChargeParams } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
@@ -9,7 +9,7 @@ import { expect, onTestFinished } from 'vitest'
 import { BASE_URL, billonce, jsonLines, temporaryFolder, toArguments } from '../cli/cli.ts'
 import { textOf } from './markdown.ts'
 
-export const RUNBOOKS = 'docs/runbooks.md'
+export const RUNBOOKS = 'docs/production/runbooks.md'
 export const NOTE = ['--by', 'Ada', '--why', 'checked at the provider']
 
 /** The commands that a section prints, in their order. */

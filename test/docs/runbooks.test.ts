@@ -1,4 +1,7 @@
-/** Follows docs/runbooks.md, and counts at the server. runbooks-postgres.test.ts has the chores that need a dump. */
+/**
+ * Follows docs/production/runbooks.md, and counts at the server. runbooks-postgres.test.ts has the chores that need a
+ * dump.
+ */
 import { spawnSync } from 'node:child_process'
 import { appendFileSync, readFileSync, writeFileSync } from 'node:fs'
 import type { BillingClientOptions } from 'billonce'
@@ -136,7 +139,9 @@ describe('stop a bad deploy', () => {
   test("the script sends nothing, and leaves another job's charge alone", async () => {
     const shop = openSqliteShop()
     for (const id of ['ada:may', 'other:may']) await shop.queue(id, 90_000)
-    await expect(shop.queue('ada:may')).rejects.toThrow('If the stored write is wrong, see billonce/docs/runbooks.md.')
+    await expect(shop.queue('ada:may')).rejects.toThrow(
+      'If the stored write is wrong, see billonce/docs/production/runbooks.md.',
+    )
 
     await replaceCharges(shop, (id) => (id === 'other:may' ? undefined : correct(id)))
     expect(shop.api.ledger.requests).toEqual([])

@@ -1,4 +1,7 @@
-/** Runs the recipes of docs/serverless.md as they are printed, with fakes for the modules and servers around them. */
+/**
+ * Runs the recipes of docs/production/serverless.md as they are printed, with fakes for the modules and servers around
+ * them.
+ */
 import { execFile, spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, readdirSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -16,7 +19,7 @@ import { programText } from '../support/thread-as-text.ts'
 import { bundleWorker, startWorker } from '../support/workerd.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
-const page = textOf('docs/serverless.md')
+const page = textOf('docs/production/serverless.md')
 const [cloudflare = '', durableObject = '', vercelClient = '', vercelRoute = '', lambda = ''] = blocksOf(
   page,
   'js',

@@ -16,7 +16,7 @@ import manifest from '../../package.json' with { type: 'json' }
 import { chromiumArgs, findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { nodeArguments } from '../support/node-program.ts'
-import { blocksOf, textOf } from './markdown.ts'
+import { blocksOf, MANUAL, textOf } from './markdown.ts'
 
 const site = join(repositoryRoot, 'docs/.vitepress/dist')
 const found = findBrowser('chromium')
@@ -140,7 +140,7 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
       expect(response.status, link).toBe(200)
       read.set(link, await response.text())
     }
-    for (const page of globSync('docs/*.md', { cwd: repositoryRoot })) expect(text).toContain(`(markdown/${page})`)
+    for (const page of globSync(MANUAL, { cwd: repositoryRoot })) expect(text).toContain(`(markdown/${page})`)
 
     const titles = [...read].filter(([link]) => link.includes('/api/')).map(([, page]) => page.split('\n', 1)[0])
     const paths = Object.keys(manifest.exports).filter((path) => !['./package.json', './desk'].includes(path))
@@ -170,13 +170,16 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
 
   test('no link to a type opens source text', () => {
     const linkToSource = /href="\/source\/src\/[^>]*><code[^>]*>[A-Z]\w+</g
-    const pages = globSync('docs/.vitepress/dist/*.html', { cwd: repositoryRoot })
+    const pages = globSync(
+      ['docs/.vitepress/dist/*.html', 'docs/.vitepress/dist/{guides,production,reference,addons}/**/*.html'],
+      { cwd: repositoryRoot },
+    )
     expect(pages).not.toEqual([])
     expect(pages.flatMap((page) => textOf(page).match(linkToSource) ?? [])).toEqual([])
   })
 
   test.runIf(found).each([
-    ['options', 'BillingClientOptions', 'api/options'],
+    ['reference/options', 'BillingClientOptions', 'api/options'],
     ['CONTRIBUTING', 'JournalStore', 'api/billonce/extend'],
     ['api/billonce/stripe', 'StripePayments', 'api/stripe-payments'],
     ['api/billonce/checkout', 'CheckoutRoutes', 'api/billonce/checkout'],
@@ -209,7 +212,7 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
   test.runIf(found)('on a phone, an option fills the width, and its cells repeat their headings', async () => {
     await using page = await browser.newPage({ viewport: { width: 360, height: 800 } })
 
-    for (const path of ['options.html', 'api/options.html']) {
+    for (const path of ['reference/options.html', 'api/options.html']) {
       await visit(page, url.href + path)
       const table = page.locator('table', { hasText: 'baseUrl' }).first()
       const heading = await table.locator('th').last().textContent()
@@ -233,15 +236,15 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
 
     test.each([
       ['charge', 'client', 3],
-      ['retry', 'failures', 3],
+      ['retry', 'retry-rules', 3],
       ['debug', 'troubleshooting', 1],
-      ['browser checkout', 'browser-checkout', 3],
-      ['3-D Secure', 'browser-checkout', 3],
-      ['offline', 'offline', 1],
-      ['outbox', 'postgres', 1],
-      ['Prisma', 'postgres', 1],
-      ['Vercel', 'serverless', 1],
-      ['CORS', 'checkout-page', 1],
+      ['browser checkout', 'guides/checkout/browser-checkout', 3],
+      ['3-D Secure', 'guides/checkout/browser-checkout', 3],
+      ['offline', 'guides/mobile/offline-apps', 1],
+      ['outbox', 'production/postgres', 1],
+      ['Prisma', 'production/postgres', 1],
+      ['Vercel', 'production/serverless', 1],
+      ['CORS', 'guides/checkout/payment-page', 1],
     ])('for "%s" has %s.html among its first %i results', async (query, name, count) => {
       const input = page.locator('#localsearch-input')
       const results = page.locator('.VPLocalSearchBox a.result')
@@ -272,8 +275,11 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
   test.runIf(found)('clips no code at 1440 px, and no page or table scrolls sideways at 360 px', async () => {
     await using page = await browser.newPage()
     const overflowing: string[] = []
-    const paths = globSync(['*.html', '{api,bench,examples}/**/*.html'], { cwd: site })
-    expect(paths).toContain('stripe.html')
+    const paths = globSync(
+      ['*.html', '{guides,production,reference,addons}/**/*.html', '{api,bench,examples}/**/*.html'],
+      { cwd: site },
+    )
+    expect(paths).toContain('addons/stripe/card-payments.html')
     await visit(page, url.href)
 
     for (const path of paths) {
@@ -301,7 +307,15 @@ describe('the docs site', { tags: 'long', timeout: 900_000 }, () => {
     await using page = await browser.newPage({ colorScheme, viewport: { width, height: 800 }, reducedMotion: 'reduce' })
     const findings: string[] = []
     // The reference pages share one template, so two of them are enough.
-    const pages = globSync(['*.html', '{bench,examples}/**/*.html', 'api/{index,billonce/meter}.html'], { cwd: site })
+    const pages = globSync(
+      [
+        '*.html',
+        '{guides,production,reference,addons}/**/*.html',
+        '{bench,examples}/**/*.html',
+        'api/{index,billonce/meter}.html',
+      ],
+      { cwd: site },
+    )
     expect(pages).toContain('testing.html')
     await visit(page, url.href)
     await page.evaluate(axe.source)

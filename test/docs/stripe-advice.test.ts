@@ -61,7 +61,7 @@ test("without search, the order's own time finds its payment after the journal i
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('the order callback of stripe.md prevents a second charge after the journal is lost', async () => {
+test('the order callback of addons/stripe/card-payments.md prevents a second charge after the journal is lost', async () => {
   const shop = openShop()
   const findOrder = await loadOrderCallback({ total: 5000, created_at: new Date() })
   const payOrder = async (operationId: string, payments: Shop['payments']): Promise<void> => {
@@ -83,7 +83,7 @@ test('the order callback of stripe.md prevents a second charge after the journal
   expect(shop.stripe.ledger.charges).toHaveLength(2)
 })
 
-/** Returns `order` as stripe.md prints it, on a database that has this row for every order. */
+/** Returns `order` as addons/stripe/card-payments.md prints it, on a database that has this row for every order. */
 async function loadOrderCallback(row: object): Promise<StripePaymentsOptions['order']> {
   const given = {
     Pool: class {
@@ -97,7 +97,7 @@ async function loadOrderCallback(row: object): Promise<StripePaymentsOptions['or
     stripePayments: (options: object) => ({ ...options, start: () => {} }),
   }
 
-  return await runBlock('docs/stripe.md', 'stripePayments({', given, 'payments.order')
+  return await runBlock('docs/addons/stripe/card-payments.md', 'stripePayments({', given, 'payments.order')
 }
 
 async function payAndCountRequests(shop: Shop, operationId: string, createdAt: Date): Promise<number> {

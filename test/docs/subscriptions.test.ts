@@ -1,4 +1,7 @@
-/** Takes the blocks of docs/subscriptions.md through ordinary weeks. stripe-checkout.test.ts compiles them. */
+/**
+ * Takes the blocks of docs/addons/stripe/subscriptions.md through ordinary weeks. stripe-checkout.test.ts compiles
+ * them.
+ */
 import { savedFailure, status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { StripeOptions } from 'billonce/testing/stripe'
@@ -9,7 +12,7 @@ import { newDatabase } from '../support/postgres.ts'
 import { virtualTime } from '../support/world.ts'
 import { Guide, joinBlocks } from './stripe-guide.ts'
 
-const PAGE = 'docs/subscriptions.md'
+const PAGE = 'docs/addons/stripe/subscriptions.md'
 const SESSION_URL = /\/c\/pay\/cs_/
 
 interface Saas {

@@ -1,4 +1,4 @@
-/** Follows "Switching journals" in docs/journals.md. */
+/** Follows "Switching journals" in docs/production/journals.md. */
 // @module-tag full
 import type { JournalStore } from 'billonce/extend'
 import { postgresJournal } from 'billonce/postgres'
@@ -58,7 +58,7 @@ test.for([
   const journal = await open()
   const scope = { sqliteJournal, backup, journal, console: { log() {} } }
   for (let run = 0; run < 2; run++)
-    await runBlock('docs/journals.md', 'copyEntries', scope, 'copyEntries(backup, journal)')
+    await runBlock('docs/production/journals.md', 'copyEntries', scope, 'copyEntries(backup, journal)')
   expect((await journal.list({}, 10)).entries).toEqual(entries)
 
   const shop = openSessionShop({ journal }, {}, old.provider)

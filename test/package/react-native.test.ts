@@ -136,7 +136,9 @@ test('bills each write once without the features that React Native lacks', async
 
 test("the manual's setup delivers a write that was queued offline", async () => {
   const { send, run, ledger } = setUpPhone()
-  const setup = blocksOf(textOf('docs/offline-reference.md'), 'js').find(({ code }) => code.includes('AppState'))?.code
+  const setup = blocksOf(textOf('docs/guides/mobile/offline-details.md'), 'js').find(({ code }) =>
+    code.includes('AppState'),
+  )?.code
   const app = `${setup}
     globalThis.runApp = async (network) => {
       const next = (isWanted) => new Promise((resolve) => billing.subscribe((event) => isWanted(event) && resolve()))

@@ -168,9 +168,10 @@ test.each<[string, readonly Step[]]>([
   await expectAllBilled({ operationIds: 'shared' }, steps)
 })
 
-// A limit in docs/backlogs.md. The 502s and 504s look like a server that is still overloaded, so each renews the backoff.
-// Single runs of similar plans, which no test pins: ten writes that hang delayed valid ones by up to 16 minutes. Fifty
-// that get a 502 delayed them by up to two hours, or by 13 minutes if a new write succeeded every minute.
+// A limit in docs/production/backlogs.md. The 502s and 504s look like a server that is still overloaded, so each renews
+// the backoff. Single runs of similar plans, which no test pins: ten writes that hang delayed valid ones by up to 16
+// minutes. Fifty that get a 502 delayed them by up to two hours, or by 13 minutes if a new write succeeded every
+// minute.
 test(
   'bills two charges hours late after an outage with 94 bad writes and no later traffic',
   { tags: 'full' },

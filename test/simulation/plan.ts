@@ -2,7 +2,8 @@
  * A history as data: who does what, and what goes wrong. A seed makes one; the same plan always plays the same way, so a plan
  * that fails can be made shorter, step by step, while it still fails.
  *
- * Left out are only histories in which no client can notice that something is wrong. docs/limits.md lists them for users:
+ * Left out are only histories in which no client can notice that something is wrong. docs/reference/limits.md lists
+ * them for users:
  *
  * - a clock that is set back by as much as had passed unseen, or is days ahead when the server is asked what became of a request;
  * - a journal that is lost, or restored, after the server forgot the key, for an event without `eventAtMs`;

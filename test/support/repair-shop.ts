@@ -85,7 +85,7 @@ export class RepairShop {
 
 /** Checks that a message names this section of the manual, and that the page has it. */
 export function expectSection(message: unknown, heading: string): void {
-  const [, named, page = ''] = /"([^"]+)" in billonce\/(docs\/[\w-]+\.md)/.exec(String(message)) ?? []
+  const [, named, page = ''] = /"([^"]+)" in billonce\/(docs\/[\w/-]+\.md)/.exec(String(message)) ?? []
 
   expect(named, String(message)).toBe(heading)
   expect(textOf(page)).toContain(`## ${heading}\n`)
@@ -95,7 +95,7 @@ export async function expectRepairAdvice(call: Promise<unknown>): Promise<void> 
   expectSection(await call.catch(String), 'Repair a journal')
 }
 
-/** Runs the function of that name in docs/postgres.md. */
+/** Runs the function of that name in docs/production/postgres.md. */
 export function copyNewOperations(from: JournalStore, to: JournalStore): Promise<JournalEntry[]> {
-  return runBlock('docs/postgres.md', 'copyNewOperations', { from, to }, 'copyNewOperations(from, to)')
+  return runBlock('docs/production/postgres.md', 'copyNewOperations', { from, to }, 'copyNewOperations(from, to)')
 }

@@ -1,4 +1,6 @@
-/** The seven official SDKs, set up with `journaledFetch` as in docs/sdks.md. Each is imported on demand. */
+/**
+ * The seven official SDKs, set up with `journaledFetch` as in docs/addons/official-sdks.md. Each is imported on demand.
+ */
 import * as ours from 'billonce/fetch'
 import type { JournaledFetch, JournaledFetchOptions } from 'billonce/fetch'
 

@@ -1,4 +1,4 @@
-/** The ORM suite for Prisma, Kysely, and the adapters for Knex and TypeORM that docs/postgres.md shows. */
+/** The ORM suite for Prisma, Kysely, and the adapters for Knex and TypeORM that docs/production/postgres.md shows. */
 // @module-tag long
 import { execFileSync } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -26,7 +26,7 @@ describe('with the installed package', { tags: ['long'] }, () => {
     // `generate` does not run the schema engine, but downloads it unless this variable names a file.
     const env = { ...process.env, CHECKPOINT_DISABLE: '1', PRISMA_SCHEMA_ENGINE_BINARY: process.execPath }
     execFileSync('npx', ['prisma', 'generate'], { cwd: folder, env, stdio: 'pipe' })
-    const [knex, typeOrm] = blocksOf(textOf('docs/postgres.md'), 'typescript')
+    const [knex, typeOrm] = blocksOf(textOf('docs/production/postgres.md'), 'typescript')
     writeFileSync(join(folder, 'docs-knex.ts'), knex?.code ?? '')
     writeFileSync(join(folder, 'docs-typeorm.ts'), typeOrm?.code ?? '')
     app = (await import(join(folder, 'orms.ts'))) as typeof app

@@ -34,7 +34,7 @@ export function createRequest(key = 'key-1'): Request {
   return new Request('https://shop.test', { method: 'POST', headers: { 'idempotency-key': key }, body: '{}' })
 }
 
-/** When a callback's late writes are stopped, as docs/postgres.md lists it. */
+/** When a callback's late writes are stopped, as docs/production/postgres.md lists it. */
 export type Stops = 'never' | 'after a failure' | 'also after a decline'
 
 export function testLateWrites<Db>(getShop: () => Shop<Db>, stops: Stops): void {

@@ -1,4 +1,4 @@
-/** The real migration tools of Drizzle and Prisma, against the set-up of docs/postgres.md. */
+/** The real migration tools of Drizzle and Prisma, against the set-up of docs/production/postgres.md. */
 // @module-tag long
 import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
@@ -25,7 +25,7 @@ interface Tool {
 
 const drizzle: Omit<Tool, 'app'> = {
   buildFiles: (columns) => ({
-    'drizzle.config.ts': blocksOf(textOf('docs/postgres.md'), 'javascript')[0]?.code ?? '',
+    'drizzle.config.ts': blocksOf(textOf('docs/production/postgres.md'), 'javascript')[0]?.code ?? '',
     'schema.ts': `import { pgTable, text } from 'drizzle-orm/pg-core'
       export const orders = pgTable('orders', { ${columns.map((column) => `${column}: text()`).join(', ')} })`,
   }),

@@ -102,7 +102,9 @@ describe('tables in two schemas', () => {
     await storeEvents('other', 'done-in-new', ['done-in-old', 'waiting'])
     expectWarning()
 
-    const { code } = blocksOf(textOf('docs/postgres.md'), 'sql').find((block) => block.code.includes('old_schema'))!
+    const { code } = blocksOf(textOf('docs/production/postgres.md'), 'sql').find((block) =>
+      block.code.includes('old_schema'),
+    )!
     await pool.query(code.replaceAll('old_schema', 'billonce').replaceAll('new_schema', 'other'))
     for (const key of ['old', 'new']) await receive('billonce', key)
 

@@ -14,7 +14,7 @@ const SECOND_MS = 1000
 const MINUTE_MS = 60 * SECOND_MS
 const HOUR_MS = 60 * MINUTE_MS
 
-// The client's defaults, from docs/options.md.
+// The client's defaults, from docs/reference/options.md.
 const BASE_DELAY_MS = 500
 const ATTEMPT_TIMEOUT_MS = 30 * SECOND_MS
 const KEY_RETENTION_MS = 24 * HOUR_MS

@@ -1,4 +1,7 @@
-/** The faults that we accept, each with the histories to which it is confined. docs/evidence.md says what a user can do. */
+/**
+ * The faults that we accept, each with the histories to which it is confined. docs/production/evidence.md says what a
+ * user can do.
+ */
 import { getQuietAtMs } from '../../../src/core/model/entry/entry.ts'
 import type { Fault } from './invariants.ts'
 import { hasDecision, isFrozen } from './state.ts'

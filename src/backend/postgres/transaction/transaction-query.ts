@@ -42,7 +42,7 @@ export function createTransactionQuery(transaction: object): Query {
 function createUnknownTransactionError(): InvalidInputError {
   return new InvalidInputError(
     'transaction',
-    "transaction must be a client of pg on which you ran BEGIN. For an ORM's transaction, pass adapter.wrap(transaction), with drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter from billonce/postgres. docs/postgres.md has adapters for Knex and TypeORM.",
+    "transaction must be a client of pg on which you ran BEGIN. For an ORM's transaction, pass adapter.wrap(transaction), with drizzleAdapter, prismaAdapter, kyselyAdapter or postgresJsAdapter from billonce/postgres. docs/production/postgres.md has adapters for Knex and TypeORM.",
   )
 }
 

@@ -53,7 +53,7 @@ const OPTION_NAMES = [
  * the server with `checkServer` of `billonce/testing`.
  *
  * **Give a charge's route a `read` that returns `succeeded` only for a paid status, with `amount` and `currency`.**
- * Otherwise an unpaid or underpaid order can ship. See billonce/docs/your-own-api.md.
+ * Otherwise an unpaid or underpaid order can ship. See billonce/docs/guides/own-api/your-own-api.md.
  *
  * @throws {InvalidInputError} an option is invalid or misspelled
  * @example

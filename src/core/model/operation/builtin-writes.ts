@@ -92,7 +92,7 @@ export interface UsageParams {
    *
    * Pass a stored time, because a repeated call with another time throws. For that reason, it does not default to the
    * current time. By default, usage is not sent if it is so old that the server may have forgotten its key. That takes
-   * 23 hours with `standard()`, and differs for each usage provider; see billonce/docs/key-window.md.
+   * 23 hours with `standard()`, and differs for each usage provider; see billonce/docs/reference/key-window.md.
    */
   occurredAt?: Date | string | undefined
   /** Your own JSON data. Stripe and the usage providers get it as the event's properties. */

@@ -44,7 +44,10 @@ const buyPack: Step = async (saas, customer) => {
   return [id, session.id]
 }
 
-/** Prorations are only estimated if a plan that may renew on a month's last day gets another date (docs/credits-reference.md). */
+/**
+ * Prorations are only estimated if a plan that may renew on a month's last day gets another date
+ * (docs/addons/credits/reference.md).
+ */
 function mayMoveLateDate(plan: Subscription, price: string, params: Stripe.SubscriptionUpdateParams): boolean {
   const changesInterval = PRICES[params.items?.[0]?.price ?? price]?.interval !== PRICES[price]?.interval
   const isLateDate = new Date(plan.billing_cycle_anchor * 1000).getUTCDate() >= 28
@@ -139,7 +142,7 @@ export async function runStripe(saas: Saas): Promise<void> {
   for (const intent of intents) {
     if (intent?.status !== 'processing' || random() >= 0.5) continue
     fake.settle(intent.id, random() < 0.8 ? 'succeeded' : 'failed')
-    // The sweep does not cover packs. A debit is polled after a quarter of its age (docs/stripe-reference.md).
+    // The sweep does not cover packs. A debit is polled after a quarter of its age (docs/addons/stripe/reference.md).
     const ageMs = Date.now() - intent.created * 1000
     if (saas.orders.has(intent.id)) saas.pollDueAtMs = Math.max(saas.pollDueAtMs, Date.now() + ageMs / 4)
   }

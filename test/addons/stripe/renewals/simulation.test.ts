@@ -111,7 +111,9 @@ async function checkBalance(saas: Saas, customer: string, payments: Payment[], r
   expect.fail(report.join('\n'))
 }
 
-/** Kills can stall the sweep for longer than Stripe keeps events. An operator then follows docs/alerts.md. */
+/**
+ * Kills can stall the sweep for longer than Stripe keeps events. An operator then follows docs/production/alerts.md.
+ */
 async function restoreLostEvents(saas: Saas, journal: JournalStore): Promise<void> {
   const alerts = await runToEnd(findAlerts(journal))
   if (!alerts.some((alert) => 'detail' in alert && alert.detail === 'lost-events')) return
