@@ -1,4 +1,4 @@
-/** The worker's read queries. */
+/** The worker's read queries. A listing or count may also write, to add a missing index: see `ensureIndex`. */
 import type { SQLInputValue } from 'node:sqlite'
 import { isOpenState } from '../../model/entry/entry.ts'
 import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
@@ -12,13 +12,15 @@ import { toStored } from './writes.ts'
 const SLICE_ROWS = 4096
 /** A file with more IDs than this does not get a missing index, because building it would block writes for too long. */
 const MAX_ROWS_TO_INDEX = 250_000
+const BEFORE_ALL_ENTRIES_MS = -1e300
 
 export interface PendingRead {
   readonly task: ReadTask
   /** The deadline for retrying while the file is locked, as a `performance.now()` time. */
   readonly untilMs: number
-  /** The position of a table scan, and the rows found so far. */
+  /** The last ID that a table scan has covered, or 0 if no scan has begun. */
   from: number
+  /** The rows that the scan has found so far. */
   readonly rows: SqliteRow[]
 }
 
@@ -87,23 +89,25 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
   const { conditions, limit, after, isNewestFirst } = task
   const { sql: wanted, values } = buildConditions(conditions)
   const [beyond, order] = isNewestFirst ? ['<', 'ORDER BY id DESC'] : ['>', 'ORDER BY id']
-  const last = selectLastId(file)
-  const from = reading.from || after || (isNewestFirst ? last + 1 : 0)
+  const lastId = selectLastId(file)
+  const isScanning = reading.from !== 0
+  const pageStart = after || (isNewestFirst ? lastId + 1 : 0)
+  const from = isScanning ? reading.from : pageStart
 
-  const index = reading.from === 0 ? chooseIndex(file, conditions) : undefined
-  const isOpen = index?.name === 'entries_open'
-  const isOfPlace = isOpen && conditions.endpoint !== null && conditions.scope !== null
+  const index = isScanning ? undefined : prepareIndex(file, conditions)
+  const usesOpenIndex = index?.name === 'entries_open'
+  const isOneScope = conditions.endpoint !== null && conditions.scope !== null
   // In a large file without `entries_open_by_state`, every page would sort all open entries. If there are many, use
   // `entries_open` for the first page only, and scan the table for the later pages.
-  const hasMany = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE_ROWS}`
-  const isCostly = isOpen && !isOfPlace && after > 0 && file.all(hasMany).length > 0
+  const manyOpenSql = `SELECT 1 FROM entries INDEXED BY entries_open WHERE ${IS_OPEN} LIMIT 1 OFFSET ${SLICE_ROWS}`
+  const isScanCheaper = usesOpenIndex && !isOneScope && after > 0 && file.all(manyOpenSql).length > 0
 
-  if (index !== undefined && !isCostly) {
+  if (index !== undefined && !isScanCheaper) {
     // These indexes have each state's rows in ID order, so SQLite merges the states and stops at the limit.
-    const parts =
-      isOfPlace || index.name === 'entries_open_by_state'
-        ? [...new Set(conditions.states)].map((state) => buildConditions({ ...conditions, states: [state] }))
-        : [{ sql: wanted, values }]
+    const canMergeStates = (usesOpenIndex && isOneScope) || index.name === 'entries_open_by_state'
+    const parts = canMergeStates
+      ? [...new Set(conditions.states)].map((state) => buildConditions({ ...conditions, states: [state] }))
+      : [{ sql: wanted, values }]
     const ids = parts.map(
       ({ sql }) => `SELECT id FROM entries INDEXED BY ${index.name} WHERE ${index.range} AND id ${beyond} ? ${sql}`,
     )
@@ -117,10 +121,10 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
 
   reading.from = isNewestFirst ? from - SLICE_ROWS : from + SLICE_ROWS
   const slice = isNewestFirst ? [reading.from, from - 1] : [from + 1, reading.from]
-  const sql = `SELECT id, ${COLUMNS} FROM entries ${chooseScanIndex(file, conditions)} WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
+  const sql = `SELECT id, ${COLUMNS} FROM entries ${prepareScanIndex(file, conditions)} WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
   reading.rows.push(...file.all(sql, [...slice, ...values, limit + 1 - reading.rows.length]))
 
-  const isDone = reading.rows.length > limit || (isNewestFirst ? reading.from <= 1 : reading.from >= last)
+  const isDone = reading.rows.length > limit || (isNewestFirst ? reading.from <= 1 : reading.from >= lastId)
   return isDone ? toRawPage(reading.rows, limit) : undefined
 }
 
@@ -131,10 +135,10 @@ function countByState(
   conditions: Conditions,
 ): Record<string, number> | undefined {
   const { sql: wanted, values } = buildConditions(conditions)
-  const index = chooseIndex(file, conditions)
+  const index = prepareIndex(file, conditions)
   const range = index
     ? `INDEXED BY ${index.name} WHERE ${index.range}`
-    : `${chooseScanIndex(file, conditions)} WHERE id > ? AND id <= ?`
+    : `${prepareScanIndex(file, conditions)} WHERE id > ? AND id <= ?`
   const sql = `SELECT state, count(*) AS count FROM entries ${range} ${wanted} GROUP BY state`
 
   reading.rows.push(...file.all(sql, [...(index?.values ?? [reading.from, reading.from + SLICE_ROWS]), ...values]))
@@ -150,8 +154,8 @@ function selectLastId(file: JournalFile): number {
   return Number(file.all('SELECT max(id) AS last FROM entries')[0]?.['last'] ?? 0)
 }
 
-/** Returns an index range that contains all matching entries, if there is one. */
-function chooseIndex(
+/** Returns an index range that contains all matching entries, if there is one. May create the index. */
+function prepareIndex(
   file: JournalFile,
   conditions: Conditions,
 ): { name: string; range: string; values: string[] } | undefined {
@@ -164,13 +168,14 @@ function chooseIndex(
     return { name: 'entries_unhandled', range: FLAGGED.isUnhandled, values: [] }
   if ((flagged || contradicted || unhandled) && ensureIndex(file, 'entries_flagged'))
     return { name: 'entries_flagged', range: FLAGGED.isFlagged, values: [] }
+
   if (states === null || states.length === 0 || !states.every(isOpenState)) return undefined
   const isAcrossScopes = (endpoint === null || scope === null) && ensureIndex(file, 'entries_open_by_state')
   return { name: isAcrossScopes ? 'entries_open_by_state' : 'entries_open', range: IS_OPEN, values: [] }
 }
 
 /** A scope can have most of the table's rows, so its index is scanned in slices like the table. */
-function chooseScanIndex(file: JournalFile, { scope }: Conditions): string {
+function prepareScanIndex(file: JournalFile, { scope }: Conditions): string {
   return scope !== null && ensureIndex(file, 'entries_by_scope') ? 'INDEXED BY entries_by_scope' : 'NOT INDEXED'
 }
 
@@ -225,8 +230,8 @@ type PruneCursor = readonly [isLean: number, kind: string, fromMs: number, id: n
  * that do not. Within each group, it reads one index range per kind, ordered by settlement time.
  */
 function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
-  const { endpoint, scope, bodiesAtMs, names, limit, after } = task
-  const namesAtMs = new Map(names)
+  const { endpoint, scope, bodiesAtMs: bodyCutoffMs, limit, after } = task
+  const removalCutoffsMs = new Map(task.names)
   const from = (after === null ? [0, '', -Infinity, 0] : JSON.parse(after)) as PruneCursor
   const [fromLean, fromKind, fromMs, fromId] = from
 
@@ -237,11 +242,14 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
       kind !== null;
       kind = selectNextKind(file, task, isLean, kind)
     ) {
-      const untilMs = Math.max(isLean === 0 ? bodiesAtMs : -Infinity, namesAtMs.get(kind) ?? -Infinity)
-      const isBefore = isLean < fromLean || (isLean === fromLean && kind < fromKind)
-      if (isBefore || untilMs === -Infinity || rows.length > limit) continue
+      // An entry is due if its body or the whole entry can be removed. A cutoff of -Infinity matches nothing.
+      const removalCutoffMs = removalCutoffsMs.get(kind) ?? -Infinity
+      const untilMs = Math.max(isLean === 0 ? bodyCutoffMs : -Infinity, removalCutoffMs)
+      const isBeforeCursor = isLean < fromLean || (isLean === fromLean && kind < fromKind)
+      if (isBeforeCursor || untilMs === -Infinity || rows.length > limit) continue
 
-      const [ms, id] = isLean === fromLean && kind === fromKind ? [fromMs, fromId] : [-1e300, 0]
+      const isAtCursor = isLean === fromLean && kind === fromKind
+      const [ms, id] = isAtCursor ? [fromMs, fromId] : [BEFORE_ALL_ENTRIES_MS, 0]
       const range = `SELECT id, is_lean, prunable_from_ms, ${COLUMNS} FROM entries INDEXED BY entries_prunable
         WHERE endpoint = ? AND scope = ? AND is_lean = ? AND kind = ?`
       // Two ranges, because SQLite cannot seek to a row value that ends in the row ID.
