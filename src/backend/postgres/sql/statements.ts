@@ -193,6 +193,11 @@ const buildSetup = (isOwn: boolean): { setup: string; isSetUp: string; synchrono
     ? { setup: `${SETUP_CTE},`, isSetUp: IS_SET_UP, synchronous: '(SELECT synchronous FROM setup)' }
     : { setup: `setup AS (SELECT WHERE ${HAS_MARK}),`, isSetUp: 'EXISTS (SELECT FROM setup)', synchronous: 'NULL' }
 
+/**
+ * In the writes (`insert` to `confirm`), `$1` is the lock timeout, or the transaction's mark if they run in the
+ * caller's transaction (transaction-mark.ts). A name ID is the hash of an operation's scope, kind and ID. A place ID is
+ * the hash of an endpoint and a scope.
+ */
 export interface Statements {
   readonly insert: string
   readonly replace: string
@@ -203,15 +208,45 @@ export interface Statements {
   readonly get: string
   readonly getByKey: string
   readonly history: string
+  /** The entries that inserts conflict with. Takes arrays of key IDs, name IDs and subject IDs. */
   readonly found: string
   readonly getFromPrimary: string
   readonly historyFromPrimary: string
+  /** One page of the entries to send. Takes the place ID, the row ID to continue after, and the row limit. */
   readonly deliverable: string
+  /** Counts the open entries by endpoint, scope and state. */
   readonly count: string
   readonly knowsSince: string
+  /**
+   * One page of the entries that are due for pruning.
+   *
+   * - `$1`: the place ID
+   * - `$2`: the cutoff time for removing request bodies
+   * - `$3`, `$4`: kinds, and each kind's cutoff time for removing whole entries
+   * - `$5` to `$8`: `kind`, `is_lean`, `prunable_from_ms` and `id` of the previous page's last row
+   * - `$9`: the row limit
+   */
   readonly prunable: string
   readonly prunableScopes: string
+  /**
+   * Leases entries that are due, and returns them.
+   *
+   * - `$1`, `$2`: the place ID, and the row ID to continue after
+   * - `$3`: the kinds that this worker can deliver
+   * - `$4`: which entries count as due (`Taking.due`)
+   * - `$5`: the owners whose leases may be taken before they expire: this worker and dead ones
+   * - `$6`: the row limit
+   * - `$7`, `$8`: the new lease's owner, and its duration in milliseconds
+   * - `$9`: entries created before this time are skipped
+   */
   readonly take: string
+  /**
+   * Summarizes the entries that are still to be sent. Takes the place ID, this worker's kinds and its owner name.
+   *
+   * - `strange`: the number of entries of other kinds
+   * - `next_at_ms`: the earliest time at which an entry of this worker's kinds is both due and not leased
+   * - `holders`: the other owners that have an unexpired lease
+   */
   readonly left: string
   readonly dueScopes: string
 }
@@ -225,18 +260,24 @@ export interface Statements {
  */
 export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOwn: boolean }): Statements {
   const { setup, isSetUp, synchronous } = buildSetup(isOwn)
-  const answer = (list: string): string => `SELECT ${synchronous} AS synchronous, ${NOW_MS} AS now_ms, ${list}`
+  const selectResult = (list: string): string => `SELECT ${synchronous} AS synchronous, ${NOW_MS} AS now_ms, ${list}`
   const toPlaceholder = (column: Column, columns: readonly Column[]): string =>
     `$${columns.indexOf(column) + FIRST_VALUE}::${COLUMN_TYPES[column]}`
+  const insertParam = (column: Column): string => toPlaceholder(column, ALL_COLUMNS)
+  const replaceParam = (column: Column): string => toPlaceholder(column, MUTABLE_COLUMNS)
+
   const setupCondition = isOwn ? SETUP_CONDITION : HAS_MARK
   const stored = joinColumns(STORED_COLUMNS, 'e.')
-  const given = joinColumns(MUTABLE_COLUMNS.filter((column) => column !== 'key_id'))
+  const updatedColumns = MUTABLE_COLUMNS.filter((column) => column !== 'key_id')
+  const insertValues = ALL_COLUMNS.map(insertParam).join(', ')
+  const assignments = updatedColumns.map((column) => `${column} = ${replaceParam(column)}`).join(', ')
+
   // Caches and routers take a statement with this prefix for a write, and pass it to the primary. It changes nothing.
   const asWrite = `WITH unchanged AS (UPDATE ${entries} SET version = version WHERE false)`
-  const half = (states: string): string =>
+  const countWhere = (states: string): string =>
     `SELECT endpoint, scope, state, count(*)::int AS count FROM ${entries} WHERE ${states} GROUP BY endpoint, scope, state`
-  const isFree = (now: string, own: string): string =>
-    `(held_until_ms IS NULL OR held_until_ms <= ${now} OR held_by = ANY(${own}))`
+  const canLease = (now: string, owners: string): string =>
+    `(held_until_ms IS NULL OR held_until_ms <= ${now} OR held_by = ANY(${owners}))`
   const isDue = (now: string, due: string): string =>
     `CASE ${due} WHEN 'any' THEN true WHEN 'planned' THEN planned_at_ms <= ${now} ELSE not_before_ms <= ${now} END`
 
@@ -244,6 +285,9 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
     // Locks the entries of the same operation or key, so that they cannot change before the insert. Rows that do not
     // exist yet cannot be locked. But two concurrent first inserts have the same `nth` or key, so a unique index stops
     // one of them.
+    //
+    // `n` is an input row's position in the batch. For each input row, `there.what` lists the locked entries in the
+    // format of `formatSeen`, and `there.last` is the operation's highest `nth` so far.
     insert: `WITH ${setup}
       input AS MATERIALIZED (SELECT * FROM ${unnest(ALL_COLUMNS, ['seen'])} WHERE ${isSetUp}),
       ids AS MATERIALIZED (
@@ -262,33 +306,31 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
         SELECT coalesce(t.last, 0) + 1, ${joinColumns(ALL_COLUMNS, 'i.')}
         FROM input i LEFT JOIN there t ON t.n = i.n WHERE coalesce(t.what, '') = i.seen ORDER BY i.n
         ON CONFLICT DO NOTHING RETURNING key_id)
-      ${answer("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
+      ${selectResult("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
 
     replace: `WITH ${setup}
       input AS MATERIALIZED (SELECT * FROM ${unnest(MUTABLE_COLUMNS)} WHERE ${isSetUp}),
       done AS (
-        UPDATE ${entries} e SET (${given}) = ROW(${joinColumns(
-          MUTABLE_COLUMNS.filter((column) => column !== 'key_id'),
-          'i.',
-        )})
+        UPDATE ${entries} e SET (${joinColumns(updatedColumns)}) = ROW(${joinColumns(updatedColumns, 'i.')})
         FROM input i WHERE e.key_id = i.key_id AND e.version = i.version - 1 RETURNING e.key_id)
-      ${answer("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
+      ${selectResult("(SELECT string_agg(key_id::text, ',') FROM done) AS keys")}`,
 
     // Fast paths for a single entry, because planning the two statements above takes longer than writing a row.
     // `insertOne` is only for an operation that has no entries yet. If a fast path writes nothing, it returns no row,
     // and the caller falls back to the batch statement.
-    insertOne: `INSERT INTO ${entries} (nth, ${joinColumns(ALL_COLUMNS)}) SELECT 1, ${ALL_COLUMNS.map((column) => toPlaceholder(column, ALL_COLUMNS)).join(', ')}
+    insertOne: `INSERT INTO ${entries} (nth, ${joinColumns(ALL_COLUMNS)}) SELECT 1, ${insertValues}
       WHERE ${setupCondition}
-        AND NOT EXISTS (SELECT FROM ${entries} WHERE name_id = ${toPlaceholder('name_id', ALL_COLUMNS)} AND subject_id = ${toPlaceholder('subject_id', ALL_COLUMNS)})
+        AND NOT EXISTS (SELECT FROM ${entries} WHERE name_id = ${insertParam('name_id')} AND subject_id = ${insertParam('subject_id')})
       ON CONFLICT DO NOTHING RETURNING ${NOW_MS} AS now_ms`,
-    replaceOne: `UPDATE ${entries} SET ${MUTABLE_COLUMNS.slice(1)
-      .map((column) => `${column} = ${toPlaceholder(column, MUTABLE_COLUMNS)}`)
-      .join(', ')}
-      WHERE key_id = ${toPlaceholder('key_id', MUTABLE_COLUMNS)} AND version = ${toPlaceholder('version', MUTABLE_COLUMNS)} - 1 AND ${setupCondition}
+    replaceOne: `UPDATE ${entries} SET ${assignments}
+      WHERE key_id = ${replaceParam('key_id')} AND version = ${replaceParam('version')} - 1 AND ${setupCondition}
       RETURNING ${NOW_MS} AS now_ms`,
 
     // Takes four arrays with one item per entry: the batch position of its `remove` call (`task`), its key ID, its
     // version and its kind ID.
+    //
+    // A call removes all of its entries or none: `whole` lists the calls whose entries all have the expected version.
+    // `noted` records the latest creation time of a removed entry of each kind, which `knowsSince` reads.
     remove: `WITH ${setup}
       input AS MATERIALIZED (
         SELECT * FROM unnest($2::int4[], $3::uuid[], $4::int8[], $5::text[])
@@ -304,13 +346,13 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
         INSERT INTO ${meta} SELECT 'forgotten ' || kind_id, max(named_at_ms)::text FROM held
         WHERE task IN (SELECT task FROM whole) GROUP BY kind_id ORDER BY kind_id
         ON CONFLICT (name) DO UPDATE SET value = greatest(${meta}.value::float8, excluded.value::float8)::text)
-      ${answer("(SELECT string_agg(task::text, ',') FROM whole) AS done")}`,
+      ${selectResult("(SELECT string_agg(task::text, ',') FROM whole) AS done")}`,
 
     // Waits until the synchronous standby has all earlier commits. A commit only waits for the standby if its
     // transaction wrote WAL (PostgreSQL, xact.c), so this statement takes a row lock, which writes WAL.
     confirm: `WITH ${setup}
       held AS MATERIALIZED (SELECT FROM ${meta} WHERE name = 'format' AND ${isSetUp} FOR KEY SHARE)
-      ${answer('(SELECT count(*) FROM held) AS held')}`,
+      ${selectResult('(SELECT count(*) FROM held) AS held')}`,
 
     get: `SELECT e.key_id::text AS for_id, ${stored} FROM unnest($1::uuid[]) AS i(key_id) JOIN ${entries} e ON e.key_id = i.key_id`,
     getFromPrimary: `${asWrite} SELECT ${stored} FROM ${entries} e WHERE key_id = $1`,
@@ -328,10 +370,10 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
       JOIN ${entries} e ON e.id = ids.id ORDER BY e.id`,
     deliverable: `SELECT id::text AS at, ${stored} FROM ${entries} e
       WHERE ${IS_DELIVERABLE} AND ${buildAfterCondition('$1', '$2')} ORDER BY place_id, id LIMIT $3`,
-    count: `${half(IS_DELIVERABLE)} UNION ALL ${half(IS_WAITING)}`,
+    count: `${countWhere(IS_DELIVERABLE)} UNION ALL ${countWhere(IS_WAITING)}`,
     knowsSince: `SELECT greatest(max(value::float8))::text AS value FROM ${meta} WHERE name = 'born_at_ms' OR name = 'forgotten ' || $1::text`,
 
-    // Finds the entries that are due for pruning. For each kind it reads two index ranges, ordered by settlement time:
+    // For each kind, reads two index ranges, ordered by settlement time:
     // entries that still have their request body, and entries that do not (`is_lean`).
     prunable: `WITH RECURSIVE kinds AS (
         (SELECT kind FROM ${entries} WHERE place_id = $1 AND ${IS_PRUNABLE} ORDER BY kind LIMIT 1)
@@ -366,7 +408,7 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
       due AS MATERIALIZED (
         SELECT id FROM ${entries}
         WHERE ${IS_DELIVERABLE} AND ${buildAfterCondition('$1', '$2')} AND kind = ANY($3::text[])
-          AND ${isDue('(SELECT now_ms FROM setup)', '$4::text')} AND ${isFree('(SELECT now_ms FROM setup)', '$5::text[]')}
+          AND ${isDue('(SELECT now_ms FROM setup)', '$4::text')} AND ${canLease('(SELECT now_ms FROM setup)', '$5::text[]')}
           AND named_at_ms >= $9::float8
         ORDER BY place_id, id LIMIT $6 FOR UPDATE SKIP LOCKED),
       taken AS (
