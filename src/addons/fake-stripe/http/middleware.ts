@@ -35,6 +35,7 @@ export class Middleware {
   private readonly latencyMs: number
   private readonly locksReads: boolean
   private readonly omitsErrorParams: boolean
+  /** The objects that running requests have locked, each as the JSON of `[account, id]`. */
   private readonly locks = new Set<string>()
 
   constructor(
@@ -73,11 +74,14 @@ export class Middleware {
       headers: withoutSecrets(headers),
     })
 
-    const { front, inside, back } = this.faults.planFor(entry)
-    if (front) entry.did = front.name === 'lose-request' ? 'lost' : 'turned-away'
-    const reply = front ? this.respond(entry, 200, {}) : await this.serve(entry, url, headers, found, inside)
+    const { front: requestFault, inside: serverFaults, back: responseFault } = this.faults.planFor(entry)
+    if (requestFault) entry.did = requestFault.name === 'lose-request' ? 'lost' : 'turned-away'
+    // A request fault stops the request before it is processed. The 200 is only a placeholder for `applyFault`.
+    const reply = requestFault
+      ? this.respond(entry, 200, {})
+      : await this.validateAndRun(entry, url, headers, found, serverFaults)
 
-    const fault = front ?? back
+    const fault = requestFault ?? responseFault
     if (fault) entry.faults.push(fault.name)
     const delivery: Delivery =
       reply === 'crashed' ? { how: 'reset' } : fault ? applyFault(fault, reply) : { how: 'reply', ...reply }
@@ -85,12 +89,16 @@ export class Middleware {
     return delivery
   }
 
-  private async serve(
+  /**
+   * A check rejects the request by throwing an `ApiError`. So here and in `runIdempotently`, `entry.did` is set before
+   * each group of checks, to what the ledger should show if one of them throws.
+   */
+  private async validateAndRun(
     entry: OpenRequest,
     url: URL,
     headers: Headers,
     found: [Route, string] | undefined,
-    inside: readonly ConcreteFault[],
+    serverFaults: readonly ConcreteFault[],
   ): Promise<Reply | 'crashed'> {
     try {
       entry.did = 'invalid'
@@ -117,19 +125,20 @@ export class Middleware {
         id,
         caller: { account, key, permissions, requestId: formatRequestId(entry), origin: url.origin },
       }
-      return await this.runIdempotently(entry, call, inside)
+      return await this.runIdempotently(entry, call, serverFaults)
     } catch (error) {
       return this.respondWithError(entry, error)
     }
   }
 
+  /** Replays the response that is saved for the key. If there is none, locks the key and the object, and runs. */
   private async runIdempotently(
     entry: OpenRequest,
     call: Call,
-    inside: readonly ConcreteFault[],
+    serverFaults: readonly ConcreteFault[],
   ): Promise<Reply | 'crashed'> {
     const { account, key } = call.caller
-    const fault = faultsIn(inside)
+    const fault = faultsIn(serverFaults)
     const slot = JSON.stringify([account, key ?? entry.number])
 
     const forgotten = fault('forget-keys')
@@ -142,7 +151,8 @@ export class Middleware {
     const parameters = JSON.stringify([entry.method, entry.path, sorted])
     entry.did = 'busy'
     const record = this.idempotency.open(slot, parameters, this.clock.nowMs())
-    if ('status' in record) {
+    const isSavedResponse = 'status' in record
+    if (isSavedResponse) {
       entry.did = 'replayed'
       return {
         ...record,
@@ -158,7 +168,7 @@ export class Middleware {
 
     if (lock !== undefined) this.locks.add(lock)
     try {
-      return await this.process(entry, call, record, slot, inside)
+      return await this.runAndSaveResponse(entry, call, record, slot, serverFaults)
     } finally {
       if (lock !== undefined) this.locks.delete(lock)
       if (key === undefined) this.idempotency.forget(slot)
@@ -166,14 +176,14 @@ export class Middleware {
   }
 
   /** Processes a request once its key is locked. A crash loses only this request's unfinished work. */
-  private async process(
+  private async runAndSaveResponse(
     entry: OpenRequest,
     call: Call,
     record: KeyRecord,
     slot: string,
-    inside: readonly ConcreteFault[],
+    serverFaults: readonly ConcreteFault[],
   ): Promise<Reply | 'crashed'> {
-    const fault = faultsIn(inside)
+    const fault = faultsIn(serverFaults)
     const [slow, crash, conflict] = [fault('delay'), fault('crash'), fault('slow-conflict')]
     for (const applied of [slow, crash, conflict]) if (applied) entry.faults.push(applied.name)
 
@@ -185,7 +195,8 @@ export class Middleware {
       return 'crashed'
     }
 
-    record.reply = this.run(entry, call, inside)
+    record.reply = this.runRoute(entry, call, serverFaults)
+    // `runRoute` reports a validation error in `entry.did`. That response is not saved, so the key can be used again.
     if (entry.did === 'invalid') this.idempotency.forget(slot)
     if (crash) {
       entry.did = 'crashed'
@@ -200,12 +211,16 @@ export class Middleware {
   }
 
   /** Runs the route and turns its result or error into a response. */
-  private run(entry: OpenRequest, { route, params, caller, id }: Call, inside: readonly ConcreteFault[]): Reply {
-    const fault = faultsIn(inside)
+  private runRoute(
+    entry: OpenRequest,
+    { route, params, caller, id }: Call,
+    serverFaults: readonly ConcreteFault[],
+  ): Reply {
+    const fault = faultsIn(serverFaults)
     const [failure, wrong] = [fault('saved-failure'), fault('wrong-receipt')]
     for (const applied of [failure, wrong]) if (applied) entry.faults.push(applied.name)
 
-    const done = (): Reply => {
+    const execute = (): Reply => {
       try {
         const result = route.run(params, caller, id)
         entry.did = 'executed'
@@ -216,8 +231,8 @@ export class Middleware {
       }
     }
 
-    if (!failure) return done()
-    if (failure.afterEffect) done()
+    if (!failure) return execute()
+    if (failure.afterEffect) execute()
 
     entry.did = 'failed'
     const message = 'An unknown error occurred. The outcome of the request is not known.'
