@@ -1,4 +1,9 @@
-/** When an open order or refund is next checked in the background, and in which order. All functions here are pure. */
+/**
+ * When an open order or refund is next checked in the background, and in which order. All functions here are pure.
+ *
+ * A check is either owed work, where we have to run a callback or finish a request, or a poll, where we ask Stripe
+ * whether the customer or a bank has acted.
+ */
 import type { EntryNotes, JournalEntry } from '../../core/model/entry/entry.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../core/util/time.ts'
 
@@ -11,6 +16,14 @@ const MAX_OWED_DELAY_MS = HOUR_MS
 const MAX_DELAY_MS = DAY_MS
 /** The costliest poll. A check that takes more has also searched, which the next one will not. */
 const MAX_POLL_READS = 4
+/** A retry waits at most this share of the time that it has been failing, and of the time that its key has left. */
+const RETRY_DELAY_SHARE = 0.25
+/** While a bank has to act, the next poll waits this share of the time that the entry has been idle. */
+const BANK_POLL_SHARE = 0.25
+/** While a person has to act, the idle time must grow by this factor for each request that the last poll took. */
+const IDLE_GROWTH_PER_READ = 1.5
+
+const RANK = { owed: 0, due: 1, notDue: 2 } as const
 
 /** What an open entry is waiting for. */
 export type Waiting =
@@ -39,7 +52,10 @@ export interface Schedule {
   readonly dueAtMs: number | null
   /** When the first check began that has failed or was cut off, unless a later one has succeeded. */
   readonly failingSinceMs?: number | undefined
-  /** The last check ran beside others, and has stored no result. */
+  /**
+   * The last check began without a head start over the other checks of its run, and has stored no result. The next run
+   * may give it a head start.
+   */
   readonly isCutOff?: boolean | undefined
 }
 
@@ -48,7 +64,7 @@ type Notes = EntryNotes & { readonly schedule?: Schedule }
 /** The entry's place in a background run. */
 export interface Priority {
   readonly isDue: boolean
-  /** Lower ranks go first: work that we owe, then what is due, then the rest. */
+  /** A value of `RANK`. Lower ranks go first. */
   readonly rank: 0 | 1 | 2
   /** Within a rank, the earliest goes first. */
   readonly waitingSinceMs: number
@@ -61,6 +77,7 @@ export function readSchedule(entry: JournalEntry, nowMs: number): Schedule {
   // Ignore a schedule from the future, which a wrong clock has left behind.
   const schedule = stored && stored.checkedAtMs <= nowMs + MINUTE_MS ? stored : undefined
   if (schedule?.version === version) return schedule
+
   const checkedAtMs = schedule?.checkedAtMs ?? 0
   // A callback's lease changes the version but not `highestWallMs`. The callback is then still failing.
   const failingSinceMs = checkedAtMs >= highestWallMs ? schedule?.failingSinceMs : undefined
@@ -79,30 +96,38 @@ export function getPriority(schedule: Schedule, waiting: Waiting, nowMs: number)
   const { checkedAtMs, failingSinceMs = nowMs } = schedule
   const dueAtMs = schedule.dueAtMs ?? Infinity
   const isDue = dueAtMs <= nowMs
+
   const keyLeftMs = waiting.kind === 'request' ? waiting.keyEndsAtMs - nowMs : Infinity
   const hasPriority = nowMs - failingSinceMs < MAX_PRIORITY_MS || (keyLeftMs > 0 && keyLeftMs < KEY_END_PRIORITY_MS)
-  if (waiting.kind !== 'poll' && hasPriority) return { isDue, rank: 0, waitingSinceMs: checkedAtMs }
-  return isDue ? { isDue, rank: 1, waitingSinceMs: dueAtMs } : { isDue, rank: 2, waitingSinceMs: checkedAtMs }
+  if (waiting.kind !== 'poll' && hasPriority) return { isDue, rank: RANK.owed, waitingSinceMs: checkedAtMs }
+
+  return isDue
+    ? { isDue, rank: RANK.due, waitingSinceMs: dueAtMs }
+    : { isDue, rank: RANK.notDue, waitingSinceMs: checkedAtMs }
 }
 
 /**
- * The priority in a process that lacks the entry's due callback. The entry stays due for the process that has it, and this
- * one only polls it.
+ * The priority in a process that lacks the entry's due callback. The entry stays due for the process that has it, and
+ * this one only polls it.
  */
 export function getPollOnlyPriority(schedule: Schedule, { highestWallMs }: JournalEntry, nowMs: number): Priority {
   const { checkedAtMs } = schedule
   const pollAtMs = getNextPollAtMs(highestWallMs, checkedAtMs, { waitsFor: 'person', reads: 1 })
-  const dueAtMs = Math.max(schedule.dueAtMs ?? 0, checkedAtMs < highestWallMs ? 0 : pollAtMs)
+  const hasChangedSinceCheck = checkedAtMs < highestWallMs
+
+  // A stored due time can only postpone this poll. So `null` does not mean "never" here, as it does in `getPriority`.
+  const dueAtMs = Math.max(schedule.dueAtMs ?? 0, hasChangedSinceCheck ? 0 : pollAtMs)
   return getPriority({ ...schedule, dueAtMs }, { kind: 'poll', nextAtMs: pollAtMs, isOldDecline: false }, nowMs)
 }
 
 /** How long to wait before trying again, after checks have failed for `failingMs`. */
 export function getRetryDelayMs(waiting: Waiting, failingMs: number, nowMs: number): number {
   if (waiting.kind === 'poll') return Math.min(failingMs, waiting.nextAtMs - nowMs)
+
   // Try ever more often towards the end of the key's window, so that no backoff outlasts it.
   const keyLeftMs = waiting.kind === 'request' && waiting.keyEndsAtMs > nowMs ? waiting.keyEndsAtMs - nowMs : Infinity
   const maxMs = waiting.kind === 'request' && failingMs > MAX_DELAY_MS ? MAX_DELAY_MS : MAX_OWED_DELAY_MS
-  return Math.min(failingMs / 4, maxMs, keyLeftMs / 4)
+  return Math.min(failingMs * RETRY_DELAY_SHARE, maxMs, keyLeftMs * RETRY_DELAY_SHARE)
 }
 
 /** What a poll has shown. */
@@ -113,11 +138,14 @@ export interface Poll {
 }
 
 /**
- * The time of the poll that follows one made now. The wait is a share of the time since `idleSinceMs`. While a bank is
- * moving money, it is a quarter. While a person has to act, each read makes that time half as long again, so that polls
- * cost about 27 reads in 30 days and 39 in ten years, however many each takes.
+ * The time of the poll that follows one made now. The longer the entry has been idle, the longer the wait.
+ *
+ * Suppose that it has been idle for 4 hours. If a bank has to act, the wait is 1 hour. If a person has to act, it is
+ * 2 hours after a poll of one request, and 5 hours after a poll of two. Because costlier polls are rarer, waiting for a
+ * person takes about 27 requests in 30 days, and 39 in ten years.
  */
 export function getNextPollAtMs(idleSinceMs: number, nowMs: number, { waitsFor, reads }: Poll): number {
-  const share = waitsFor === 'bank' ? 0.25 : 1.5 ** Math.min(Math.max(reads, 1), MAX_POLL_READS) - 1
+  const countedReads = Math.min(Math.max(reads, 1), MAX_POLL_READS)
+  const share = waitsFor === 'bank' ? BANK_POLL_SHARE : IDLE_GROWTH_PER_READ ** countedReads - 1
   return nowMs + Math.max(MINUTE_MS, Math.round((nowMs - idleSinceMs) * share))
 }
