@@ -18,9 +18,8 @@ import { malformed } from '../errors.ts'
 
 const CAPTURES = ['automatic', 'automatic_async', 'manual'] as const
 const USAGES = ['off_session', 'on_session'] as const
-/** Parameters that select payment methods. The first cannot be combined with the others. */
-const CHOOSING = [
-  'allowed_payment_method_types',
+/** The parameters that cannot be combined with `allowed_payment_method_types`. */
+const CONFLICTS_WITH_ALLOWED_TYPES = [
   'automatic_payment_methods',
   'excluded_payment_method_types',
   'payment_method_configuration',
@@ -33,9 +32,10 @@ const CHOOSING = [
  * @see https://docs.stripe.com/api/payment_intents/create
  */
 export function withSettings(before: Intent, params: Params): Intent {
-  const [allowed = '', ...others] = CHOOSING.filter((name) => params[name] !== undefined)
-  if (allowed === CHOOSING[0] && others.length > 0) {
-    const message = `You may only specify one of these parameters: ${allowed}, ${others.join(', ')}.`
+  const allowed = 'allowed_payment_method_types'
+  const conflicts = CONFLICTS_WITH_ALLOWED_TYPES.filter((name) => params[name] !== undefined)
+  if (params[allowed] !== undefined && conflicts.length > 0) {
+    const message = `You may only specify one of these parameters: ${allowed}, ${conflicts.join(', ')}.`
     throw malformed(message, { code: 'parameters_exclusive', param: allowed })
   }
 
