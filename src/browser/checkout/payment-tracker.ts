@@ -42,9 +42,12 @@ export class PaymentTracker {
   #session: Session | undefined
   /** Aborts the next or running status check. An aborted check discards its response, which may be out of date. */
   #check = new AbortController()
+  /** Set from the start of a status check until `#replaceCheck()`, which scheduling the next check also calls. */
   #isChecking = false
   #isResuming = false
+  /** The polls scheduled since the backoff was reset: by `refresh()`, focus, or a payment attempt's start or result. */
   #polls = 0
+  /** Counts the payment attempts, so that `#resume()` can discard its result if a newer attempt has started. */
   #tries = 0
   /** Resolves a running `pay()` early, when a poll finds the order paid while its request is still in flight. */
   #endCall: (() => void) | undefined
@@ -148,16 +151,20 @@ export class PaymentTracker {
   }
 
   async #applyResult(session: Session, { entry, report }: TryResult): Promise<void> {
+    // A "paid" result returns here too, because `onPaid` has already shown it and ended the session.
     if (session !== this.#session) return
+
     const rejection = report && isUnpaid(report) ? report : undefined
     // Mark the attempt as unconfirmed again. A poll that ran before the attempt was stored may have cleared `openTry`.
     this.#update({ openTry: this.#knowledge.openTry ?? 'confirming' })
     // Update the failure reason only if the backend responded. Otherwise an earlier attempt that ends without a
     // response would erase the reason why the latest attempt failed.
     if (report) this.#update({ rejection, failure: undefined })
+
     // Fetch the order's status again if the result has none. Also do so if the result says "not paid" but a poll saw
     // a payment in progress, because the two requests may have overlapped and the poll may be newer.
     if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
+
     this.#polls = 0
     await this.#applyReport(session, report, { atMs: Date.now(), key: entry.key }, this.#replaceCheck())
   }
@@ -186,11 +193,11 @@ export class PaymentTracker {
   }
 
   async #resume(session: Session): Promise<void> {
-    const tries = this.#tries
+    const triesBefore = this.#tries
     this.#isResuming = true
     const result = await session.client.resume()
     this.#isResuming = false
-    if (result && tries === this.#tries) await this.#applyResult(session, result)
+    if (result && triesBefore === this.#tries) await this.#applyResult(session, result)
   }
 
   async #applyReport(
@@ -282,6 +289,7 @@ export class PaymentTracker {
 
     const session: Session = { baseUrl, client, close }
     this.#session = session
+    // Replace `INITIAL_PAYMENT_STATE`, in which `canPay` is false, with the state derived from `#knowledge`.
     this.#update({})
     this.refresh()
     return session
@@ -307,6 +315,7 @@ export class PaymentTracker {
     this.#session = undefined
   }
 
+  /** Derives the state again. If it has changed, the listeners run at once, and may call `pay()` or `refresh()`. */
   #update(change: Knowledge): void {
     // "Paid" is final, so ignore all later changes.
     if (this.state.status === 'paid') return
