@@ -27,6 +27,8 @@ export interface ReceivedError {
    * Set if the error concerns an earlier request: the key was used with other parameters (`mismatch`), a request with
    * this key is still running (`in-progress`), or the server already has the write (`existing`). With `maybe-existing`,
    * the error says that something already exists, which may or may not be this write.
+   *
+   * `readKeyHint` makes a separate, looser guess about the key, which also works for bodies of an unknown shape.
    */
   readonly about: 'mismatch' | 'in-progress' | 'existing' | 'maybe-existing' | undefined
   readonly reply: JsonObject
@@ -67,24 +69,39 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
   const duplicates = phrases.filter((phrase) => mentionsDuplicate(phrase, status))
 
   // A 409 is retried, which is safe whatever its message says. Many other framework errors have no code, so check their
-  // messages too. Classify an error about the idempotency key as if it were a 422, the strictest case: another request
-  // that used the key may have succeeded.
-  const aboutKey =
-    status === 409
-      ? codes.map((code) => classifyKeyError(code, status)).find(Boolean)
-      : (phrases.map((phrase) => classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)).find(Boolean) ??
-        (phrases.some((phrase) => REQUEST_IN_PROGRESS.test(phrase)) ? 'in-progress' : undefined))
+  // messages too.
+  const aboutKey = status === 409 ? classifyKeyCodes(codes, status) : classifyKeyPhrases(phrases, duplicates)
   if (aboutKey || duplicates.length === 0) return { ...error, about: aboutKey }
 
   // A validator says "already exists" about any unique field. So trust only a top-level code, and only if the body
   // blames no field and no other object.
+  const mayBlameField = /"(errors|field|loc|param)":/.test(reply.body)
+  const topLevelCodes = findCodes({ ...json, detail: null })
   const isProven =
-    !/"(errors|field|loc|param)":/.test(reply.body) &&
-    findCodes({ ...json, detail: null }).some(
-      (code) => !/\s/.test(code) && isAlreadyExistsError(normalizePhrase(code)),
-    ) &&
+    !mayBlameField &&
+    topLevelCodes.some((code) => !/\s/.test(code) && isAlreadyExistsError(normalizePhrase(code))) &&
     duplicates.every((phrase) => isAlreadyExistsError(phrase) && !MENTIONS_PAYMENT_OR_FIELD.test(phrase))
   return { ...error, about: isProven ? 'existing' : 'maybe-existing' }
+}
+
+function classifyKeyCodes(codes: readonly string[], status: number): ReceivedError['about'] {
+  return codes.map((code) => classifyKeyError(code, status)).find(Boolean)
+}
+
+/**
+ * Ignores the real status, and reads each phrase as if it came with a 422. That is the strictest case, in which almost
+ * any mention of the key is a mismatch: another request that used the key may have succeeded.
+ *
+ * @param duplicates the phrases such as "Event with idempotency key … was already received". They are read as a 400, so
+ *   that naming the key does not make them a mismatch.
+ */
+function classifyKeyPhrases(phrases: readonly string[], duplicates: readonly string[]): ReceivedError['about'] {
+  for (const phrase of phrases) {
+    const about = classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)
+    if (about) return about
+  }
+
+  return phrases.some((phrase) => REQUEST_IN_PROGRESS.test(phrase)) ? 'in-progress' : undefined
 }
 
 /**
@@ -146,19 +163,21 @@ function toReceivedError(
 ): ReceivedError {
   const words = codes.filter((code): code is string => typeof code === 'string' && code !== '')
   const [code] = words
-  const phrase = normalizePhrase([message, reply['error']].find((text) => typeof text === 'string') ?? '')
+
+  // Check the error's `code` before its `type`, because it is more specific.
+  let about = classifyKeyCodes(words, status)
+
+  // Include the message, because Stripe may report a duplicate event without a code.
+  if (!about && [...words.map(normalizeLastSegment), normalizePhrase(String(message))].some(isAlreadyExistsError))
+    about = 'existing'
+
+  const description = normalizePhrase([message, reply['error']].find((text) => typeof text === 'string') ?? '')
+  if (!about && mentionsDuplicate(description, status) && MENTIONS_WRITE.test(description)) about = 'maybe-existing'
+
   return {
     ...(code === undefined ? {} : { code }),
     ...(typeof message === 'string' ? { message } : {}),
-    // Check the error's `code` before its `type`, because it is more specific. Fall back to the message, because Stripe
-    // may report a duplicate event without a code.
-    about:
-      words.map((word) => classifyKeyError(word, status)).find((about) => about !== undefined) ??
-      ([...words.map(normalizeLastSegment), normalizePhrase(String(message))].some(isAlreadyExistsError)
-        ? 'existing'
-        : mentionsDuplicate(phrase, status) && MENTIONS_WRITE.test(phrase)
-          ? 'maybe-existing'
-          : undefined),
+    about,
     reply,
   }
 }
