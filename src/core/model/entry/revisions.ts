@@ -19,18 +19,22 @@ export function chooseDecidingRevision(
   entry: JournalEntry,
   revisions: readonly JournalEntry[],
 ): JournalEntry | undefined {
-  const isOfOneTry = entry.state === 'rejected' && entry.rejection.ofOneTry === true
+  const contradicted = revisions.find((other) => other.contradiction !== null)
+  if (contradicted) return contradicted
+
   const isStopped = entry.state === 'canceled' || (entry.state === 'unknown' && entry.reason === 'superseded')
+  const isOnlyAttemptRejected = entry.state === 'rejected' && entry.rejection.ofOneTry === true
+  const mayBePaidBySession = entry.state !== 'succeeded' && revisions.some(isPaymentSession)
+  const succeeded = revisions.find((other) => other.state === 'succeeded')
+  if (succeeded && (isStopped || isOnlyAttemptRejected || mayBePaidBySession || isDeliverable(entry))) return succeeded
+
   const isUnsent = entry.state === 'pending' || entry.state === 'canceled'
-  const mayHaveWorked = (other: JournalEntry): boolean =>
-    other.state === 'sending' || other.state === 'unknown' || (entry.state !== 'pending' && other.state === 'accepted')
-  const isBesideSessions = entry.state !== 'succeeded' && revisions.some(isPaymentSession)
-  const isPartialNo = entry.state === 'rejected' && (isBesideSessions || (isOfOneTry && !entry.rejection.behindKey))
-  return (
-    revisions.find((other) => other.contradiction !== null) ??
-    (isStopped || isOfOneTry || isBesideSessions || isDeliverable(entry)
-      ? revisions.find((other) => other.state === 'succeeded')
-      : undefined) ??
-    (isUnsent || isPartialNo ? revisions.find(mayHaveWorked) : undefined)
+  const isInconclusiveRejection =
+    entry.state === 'rejected' && (mayBePaidBySession || (isOnlyAttemptRejected && !entry.rejection.behindKey))
+  if (!isUnsent && !isInconclusiveRejection) return undefined
+
+  // An accepted revision overrules a canceled or rejected entry, but not one that is still waiting to be sent.
+  return revisions.find(
+    ({ state }) => state === 'sending' || state === 'unknown' || (entry.state !== 'pending' && state === 'accepted'),
   )
 }
