@@ -131,11 +131,14 @@ function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
 
   const readCutoff = (value: unknown, name: string, defaultMs: number): number =>
     nowMs - readMs(value, name, defaultMs, 0, Number.MAX_SAFE_INTEGER)
-  const byKind = readRenamed('namesMs', (value, name) =>
-    Object.entries({ usage: 40 * DAY_MS, ...(value as object) })
+  const byKind = readRenamed('namesMs', (value, name) => {
+    // An unset value from a config file must not count as 0, which would delete the kind's entries at once.
+    const given = Object.entries(value ?? {}).filter(([, ms]) => ms !== undefined)
+
+    return Object.entries({ usage: 40 * DAY_MS, ...Object.fromEntries(given) })
       .map(([kind, ms]) => [kind, readCutoff(ms, `${name}.${kind}`, 0)] as const)
-      .sort(([a], [b]) => (a < b ? -1 : 1)),
-  )
+      .sort(([a], [b]) => (a < b ? -1 : 1))
+  })
 
   return {
     bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)),

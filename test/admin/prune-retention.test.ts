@@ -32,6 +32,20 @@ describe('prune()', () => {
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
+  test('keeps the default for a kind whose retention is undefined', async () => {
+    const { billing } = setUp()
+    const entriesAfterMs = { charge: undefined, usage: undefined } as unknown as Record<string, number>
+    await settled(billing.charge(coffee, order))
+    await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-1' }))
+
+    await advanceTime(39 * DAY_MS)
+    expect(await settled(prune(billing, { entriesAfterMs }))).toMatchObject({ operations: 0 })
+
+    await advanceTime(2 * DAY_MS)
+    await settled(prune(billing, { entriesAfterMs }))
+    expect(await listAllEntries(billing)).toMatchObject([{ kind: 'charge' }])
+  })
+
   test('still detects conflicts and replays declines after pruning', async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { paymentMethods: { pm_no: { declined: 'card_declined' } } } })
 
