@@ -14,8 +14,12 @@ import { advance } from '../core/model/entry/transitions.ts'
 export function assertTakesEvidence(entry: JournalEntry, evidence: EvidenceSource | undefined): void {
   if (isRenewalEntry(entry))
     throwInvalid('evidence', 'does not apply to this entry, which only Stripe decides. Run payments.resume()')
+
   const refund = getRefundFacts(entry)
-  if (refund && ('code' in refund || evidence?.source !== 'decision'))
+  if (!refund) return
+
+  const hasStripeResult = 'code' in refund
+  if (hasStripeResult || evidence?.source !== 'decision')
     throwInvalid(
       'evidence',
       "about a refund must have source: 'decision', and is accepted only while Stripe has given no result",
@@ -34,13 +38,17 @@ export async function simulateEvidence(
 ): Promise<JournalEntry> {
   const nowMs = journal.clock.nowMs()
   const rules = getEvidenceRules({ journal, billingApi }, entry)
+
+  // The lease of a process that has ended does not mean that the entry is being sent.
   const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
   const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, nowMs)
+
   if ('refuse' in judgement) {
     const { refuse: reason, retryAfterMs } = judgement
     const details = { reason, retryAfterMs, entry: toEntryGlimpse(entry) }
     throw new EvidenceRefusedError(`${describeOperation(entry)} would not take the evidence: ${reason}.`, details)
   }
-  const { take } = judgement
-  return take === 'nothing' ? entry : advance(entry, { kind: 'evidence', evidence, take }, nowMs)
+
+  if (judgement.take === 'nothing') return entry
+  return advance(entry, { kind: 'evidence', evidence, take: judgement.take }, nowMs)
 }
