@@ -17,19 +17,30 @@ const DEFAULT_DEVICE_LIMIT = 100_000
  */
 const UNCOUNTED_ENTRIES = 100
 
+/** How long a count stays valid. */
+const RECOUNT_MS = 5000
+/** While calls are being rejected, a free place should be noticed soon. */
+const RECOUNT_WHILE_FULL_MS = 250
+/** A slow count stays valid for this many times as long as it took, so that counting takes a twentieth of the time. */
+const SLOW_COUNT_FACTOR = 20
+/** After this time, calls go on with the old count. Otherwise a query that hangs would block them all. */
+const COUNT_TIMEOUT_MS = 5000
+
 export class BacklogLimit {
-  #count = 0
-  #countedAtMs = -Infinity
-  #countTookMs = 0
+  /** The last count, plus the places reserved since. Delivered entries leave it only with the next count. */
+  #size = 0
+  /** Its times are monotonic. */
+  #lastCount = { endedAtMs: -Infinity, tookMs: 0 }
+  /** The count in progress, which concurrent calls share. */
   #counting: Promise<void> | undefined
-  #uncounted: number
+  #callsBeforeFirstCount: number
   readonly #journal: Journal
   readonly #limit: number
 
   constructor(journal: Journal, limit: number | undefined) {
     this.#journal = journal
     this.#limit = limit ?? (isDevice() ? DEFAULT_DEVICE_LIMIT : DEFAULT_LIMIT)
-    this.#uncounted = limit === undefined ? UNCOUNTED_ENTRIES : 0
+    this.#callsBeforeFirstCount = limit === undefined ? UNCOUNTED_ENTRIES : 0
   }
 
   /**
@@ -38,43 +49,53 @@ export class BacklogLimit {
    * @throws {BackpressureError} the backlog is full
    */
   async reserve(): Promise<void> {
-    /** How long a count is cached while the backlog is below the limit. */
-    const HOLDS_MS = 5000
-    /** How long a count is cached while the backlog is full. */
-    const PAUSE_MS = 250
-    /** While the backlog is below half of the limit, a count is cached for this many times as long as it took. */
-    const SLOW_COUNT_FACTOR = 20
-
     const { clock } = this.#journal
-    const [before, limit] = [this.#count, this.#limit]
-    const holdsMs = Math.max(HOLDS_MS, before < limit / 2 ? this.#countTookMs * SLOW_COUNT_FACTOR : 0)
-    if (this.#uncounted > 0) this.#uncounted -= 1
-    else if (limit < Infinity && clock.monotonicMs() - this.#countedAtMs > (before < limit ? holdsMs : PAUSE_MS)) {
-      const countAgain = async (): Promise<void> => {
-        const beganAtMs = clock.monotonicMs()
-        // The query may miss the entries that were reserved while it ran. Add them, even if some are then counted
-        // twice.
-        this.#count = (await this.#journal.countWaiting()) + (this.#count - before)
-        this.#countedAtMs = clock.monotonicMs()
-        // One stalled query must not switch the counts off for long.
-        this.#countTookMs = Math.min(this.#countedAtMs - beganAtMs, HOLDS_MS)
-      }
-      // If the query hangs, continue with the old count. Otherwise all background calls would hang too.
-      this.#counting ??= raceDeadline(clock, countAgain(), clock.monotonicMs() + HOLDS_MS).finally(() => {
+
+    if (this.#callsBeforeFirstCount > 0) {
+      this.#callsBeforeFirstCount -= 1
+    } else if (this.#isCountDue()) {
+      this.#counting ??= raceDeadline(clock, this.#count(), clock.monotonicMs() + COUNT_TIMEOUT_MS).finally(() => {
         this.#counting = undefined
       })
       await this.#counting
     }
 
-    if (this.#count >= limit) {
-      const why = `The backlog has reached maxBacklog (${limit} operations). This call stored and sent nothing; call again later, or raise maxBacklog.`
-      throw new BackpressureError(why, limit)
+    if (this.#size >= this.#limit) {
+      const message = `The backlog has reached maxBacklog (${this.#limit} operations). This call stored and sent nothing; call again later, or raise maxBacklog.`
+      throw new BackpressureError(message, this.#limit)
     }
-    this.#count += 1
+
+    this.#size += 1
   }
 
   /** Undoes one `reserve` whose entry was not inserted. */
   release(): void {
-    this.#count -= 1
+    this.#size -= 1
+  }
+
+  #isCountDue(): boolean {
+    if (this.#limit === Infinity) return false
+
+    const ageMs = this.#journal.clock.monotonicMs() - this.#lastCount.endedAtMs
+    if (this.#size >= this.#limit) return ageMs > RECOUNT_WHILE_FULL_MS
+    if (this.#size >= this.#limit / 2) return ageMs > RECOUNT_MS
+
+    // Far below the limit, an old count will do. But one stalled query must not switch the counts off for long.
+    const tookMs = Math.min(this.#lastCount.tookMs, COUNT_TIMEOUT_MS)
+    return ageMs > Math.max(RECOUNT_MS, tookMs * SLOW_COUNT_FACTOR)
+  }
+
+  async #count(): Promise<void> {
+    const { clock } = this.#journal
+    const beganAtMs = clock.monotonicMs()
+    const sizeBefore = this.#size
+    const stored = await this.#journal.countWaiting()
+
+    // The query may miss the entries that were reserved while it ran. Add them, even if some are then counted twice.
+    const reservedMeanwhile = this.#size - sizeBefore
+    this.#size = stored + reservedMeanwhile
+
+    const endedAtMs = clock.monotonicMs()
+    this.#lastCount = { endedAtMs, tookMs: endedAtMs - beganAtMs }
   }
 }
