@@ -16,7 +16,7 @@ const MAX_OWED_DELAY_MS = HOUR_MS
 const MAX_DELAY_MS = DAY_MS
 /** The costliest poll. A check that takes more has also searched, which the next one will not. */
 const MAX_POLL_READS = 4
-/** A retry waits at most this share of the time that it has been failing, and of the time that its key has left. */
+/** Owed work waits at most this share of the time that it has been failing, and of the time that its key has left. */
 const RETRY_DELAY_SHARE = 0.25
 /** While a bank has to act, the next poll waits this share of the time that the entry has been idle. */
 const BANK_POLL_SHARE = 0.25

@@ -21,7 +21,7 @@ const UNCOUNTED_ENTRIES = 100
 const RECOUNT_MS = 5000
 /** While calls are being rejected, a free place should be noticed soon. */
 const RECOUNT_WHILE_FULL_MS = 250
-/** A slow count stays valid for this many times as long as it took, so that counting takes a twentieth of the time. */
+/** Below half of the limit, a slow count stays valid for this many times as long as it took. */
 const SLOW_COUNT_FACTOR = 20
 /** After this time, calls go on with the old count. Otherwise a query that hangs would block them all. */
 const COUNT_TIMEOUT_MS = 5000

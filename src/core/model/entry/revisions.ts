@@ -23,14 +23,14 @@ export function chooseDecidingRevision(
   if (contradicted) return contradicted
 
   const isStopped = entry.state === 'canceled' || (entry.state === 'unknown' && entry.reason === 'superseded')
-  const isOnlyAttemptRejected = entry.state === 'rejected' && entry.rejection.ofOneTry === true
+  const isOneTryRejected = entry.state === 'rejected' && entry.rejection.ofOneTry === true
   const mayBePaidBySession = entry.state !== 'succeeded' && revisions.some(isPaymentSession)
   const succeeded = revisions.find((other) => other.state === 'succeeded')
-  if (succeeded && (isStopped || isOnlyAttemptRejected || mayBePaidBySession || isDeliverable(entry))) return succeeded
+  if (succeeded && (isStopped || isOneTryRejected || mayBePaidBySession || isDeliverable(entry))) return succeeded
 
   const isUnsent = entry.state === 'pending' || entry.state === 'canceled'
   const isInconclusiveRejection =
-    entry.state === 'rejected' && (mayBePaidBySession || (isOnlyAttemptRejected && !entry.rejection.behindKey))
+    entry.state === 'rejected' && (mayBePaidBySession || (isOneTryRejected && !entry.rejection.behindKey))
   if (!isUnsent && !isInconclusiveRejection) return undefined
 
   // An accepted revision overrules a canceled or rejected entry, but not one that is still waiting to be sent.

@@ -12,7 +12,7 @@ const DATE_TIME = /^(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d)(?::(\d\d)(?:\.(\d+))?)?(
 
 /**
  * Validates a Unix time in milliseconds, and throws if it seems to be in another unit. A value before March 1973 is
- * taken to be in seconds, and a value after the year 5000 in microseconds.
+ * taken to be in seconds, and a value after the year 5138 in microseconds.
  *
  * @param nowMs the current time. If it is given, a value before March 1973 is rejected only if it is also about ten
  *   years or more in the past. This lets tests use a fake clock that starts in 1970.
