@@ -3,6 +3,8 @@ import { InvalidInputError } from 'billonce'
 import type { PaymentsResumeSummary, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
+import { getPollOnlyPriority } from '../../../../src/addons/stripe/schedule.ts'
+import { named } from '../../../core/model/fixtures.ts'
 import { casesOfRun } from '../../../support/length.ts'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { PACK, PLAN } from '../checkout/hosted-shop.ts'
@@ -566,4 +568,13 @@ test('an order that changes during a poll does not keep the long wait of that po
 
   await runCron(shop, MINUTE_MS, MINUTE_MS)
   expect(shop.told).toEqual([ID])
+})
+
+test('a process without the callback polls an entry that has no due time', () => {
+  const entry = named()
+  const checkedAtMs = entry.highestWallMs
+  const schedule = { version: entry.version, checkedAtMs, dueAtMs: null }
+
+  expect(getPollOnlyPriority(schedule, entry, checkedAtMs).isDue).toBe(false)
+  expect(getPollOnlyPriority(schedule, entry, checkedAtMs + MINUTE_MS).isDue).toBe(true)
 })
