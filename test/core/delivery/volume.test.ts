@@ -204,10 +204,20 @@ describe('maxBacklog', () => {
     expect(refusals(await queue(billing, 101, 102))).toMatchObject([{ limit }])
   })
 
+  test('adds the writes that were queued while a count was stalled', async () => {
+    const { billing } = setUpBacklog(9, 6000, 10)
+    expect(refusals(await queue(billing, 1, 1))).toEqual([])
+
+    await advanceTime(1100)
+
+    expect(refusals(await queue(billing, 2, 2))).toHaveLength(1)
+  })
+
   test.each([
     ['a fast count after five seconds', 100, 10, 5000],
     ['a slow count after twenty times its duration', 100, 1000, 20_000],
     ['a slow count after five seconds near the limit', 600, 1000, 5000],
+    ['a count after a quarter of a second while the backlog is full', 1000, 10, 250],
     ['a stalled count after 100 seconds', 100, 60_000, 100_000],
   ])('repeats %s', async (_, waiting, countMs, intervalMs) => {
     const { billing, countOpen } = setUpBacklog(waiting, countMs, 1000)

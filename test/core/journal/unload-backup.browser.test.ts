@@ -4,27 +4,50 @@ import { expect, onTestFinished, test, vi } from 'vitest'
 import { createUnloadBackup } from '../../../src/core/journal/indexeddb/unload-backup.ts'
 import { newName } from './indexeddb-support.ts'
 
-/** Leaves a copy, as a page does whose first call comes in `pagehide`. Returns a function that opens a later page. */
-function leaveCopy() {
+function setUpSite() {
   const name = newName()
+
   function openPage(insert = vi.fn(async () => {})) {
     const backup = createUnloadBackup(name, insert)
     onTestFinished(backup.close)
     return { ...backup, insert }
   }
 
-  const hidden = vi.spyOn(document, 'hidden', 'get').mockReturnValue(true)
-  const call = openPage().guard(() => sampleEntry({ state: 'pending' }))
-  hidden.mockRestore()
-  onTestFinished(call.end)
+  /** Opens a page whose first call comes in `pagehide`. Returns whether it has saved a copy. */
+  function callWhileLeaving(): boolean {
+    const hidden = vi.spyOn(document, 'hidden', 'get').mockReturnValue(true)
+    const call = openPage().guard(() => sampleEntry({ state: 'pending' }))
+    hidden.mockRestore()
+    onTestFinished(call.end)
+    return call.hasCopy()
+  }
 
-  expect(call.hasCopy()).toBe(true)
-  return openPage
+  return { openPage, callWhileLeaving }
 }
 
+test("a second call does not replace an operation's copy", () => {
+  const { callWhileLeaving } = setUpSite()
+
+  expect(callWhileLeaving()).toBe(true)
+  expect(callWhileLeaving()).toBe(false)
+})
+
+test.each(['storage', 'pageshow'])('an open page finds a new copy after the event %s', async (type) => {
+  const { openPage, callWhileLeaving } = setUpSite()
+  const page = openPage()
+  await page.restore()
+  callWhileLeaving()
+
+  dispatchEvent(new Event(type))
+  await page.restore()
+
+  expect(page.insert).toHaveBeenCalledOnce()
+})
+
 test('a copy that cannot be moved stays for the next page, which removes it', async () => {
-  const openPage = leaveCopy()
+  const { openPage, callWhileLeaving } = setUpSite()
   const pages = [openPage(vi.fn(() => Promise.reject(new Error('The disk is full.')))), openPage(), openPage()]
+  callWhileLeaving()
 
   for (const page of pages) await page.restore()
 
@@ -32,7 +55,9 @@ test('a copy that cannot be moved stays for the next page, which removes it', as
 })
 
 test('a closed journal moves nothing', async () => {
-  const page = leaveCopy()()
+  const { openPage, callWhileLeaving } = setUpSite()
+  const page = openPage()
+  expect(callWhileLeaving()).toBe(true)
 
   page.close()
   await page.restore()
