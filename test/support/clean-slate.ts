@@ -8,6 +8,7 @@
 import { readFileSync } from 'node:fs'
 import { getCallSites } from 'node:util'
 import { afterAll, expect, vi } from 'vitest'
+import { wakeListeners } from '../../src/core/wake.ts'
 
 // A file with the line `// @fresh-modules` gets its own copy of our modules. It needs one if it mocks or reloads a
 // module, or tests what a module remembers, such as a warning that is emitted only once.
@@ -56,6 +57,7 @@ afterAll(() => {
   // If a file has played a page, the process would keep a page's ID as the owner of its leases.
   Reflect.deleteProperty(globalThis, Symbol.for('billonce.owner'))
   for (const timer of timers) clearTimeout(timer)
+  wakeListeners.clear()
   for (const name of Object.keys(process.env)) if (!(name in env)) delete process.env[name]
   Object.assign(process.env, env)
   process.chdir(cwd)
