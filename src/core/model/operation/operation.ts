@@ -165,7 +165,11 @@ export function readOperation<P extends object>(
 
   // Without a prototype, so that a field named `__proto__` is kept like any other.
   const fields = Object.create(null) as Record<string, JsonValue>
-  const read: { readonly toJSON?: unknown } = definition.readParams(params)
+  const read: { readonly then?: unknown; readonly toJSON?: unknown } = definition.readParams(params)
+  const mayHaveFields = read === params || Object.keys(params).length > 0
+  if (typeof read.then === 'function' && mayHaveFields)
+    throwInvalid('params', 'would be sent as {}, because it is a promise. Await it, and do not make readParams async')
+
   for (const [name, value] of Object.entries(read)) {
     if (value !== undefined) fields[name] = readJson(value, name)
   }
