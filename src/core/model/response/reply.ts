@@ -107,5 +107,5 @@ function parseHttpDate(text: string, nowMs: number): number | undefined {
     .replace(/^(\w{3} \w{3}) {2}(\d )/, '$1 0$2')
     .replace(/^(\w{3}) (\w{3}) (\d\d) (\d\d:\d\d:\d\d) (\d{4})$/, '$1, $3 $2 $5 $4 GMT')
   const atMs = Date.parse(fixed)
-  return new Date(atMs).toUTCString() === fixed ? atMs : undefined
+  return !Number.isNaN(atMs) && new Date(atMs).toUTCString() === fixed ? atMs : undefined
 }
