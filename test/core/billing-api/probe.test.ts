@@ -145,6 +145,24 @@ test('sends only a GET and a browser-style preflight', async () => {
   ])
 })
 
+test.each([
+  ['payments', '/api/payments'],
+  ['/payments', '/api/payments'],
+  ['/api/payments', '/api/payments'],
+  ['/api', '/api'],
+])('with a baseUrl that ends in /api, probes %s at %s', async (path, expected) => {
+  const fakeApi = createFakeApi()
+
+  await probeServer({ baseUrl: 'https://api.test/api', path, fetch: fakeApi.fetch })
+
+  expect(fakeApi.ledger.requests).toMatchObject([{ path: expected }])
+})
+
+test("accepts a web view's origin", async () => {
+  const app = { origin: 'capacitor://localhost' }
+  expect(await probing(app, app)).toMatchObject({ ok: true, originAllowed: 'yes' })
+})
+
 test('reports a closed port, a timeout and a connection reset as unreachable', async () => {
   const unreachable = { ok: false, reachable: false, advice: [expect.stringContaining('baseUrl') as string] }
   expect(await probeServer({ baseUrl: 'http://127.0.0.1:1', origin })).toMatchObject(unreachable)
