@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { promisify } from 'node:util'
-import { describe, expect, test, vi } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import { sampleEntry, storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StorePlace } from '../../../src/testing/store-suite.ts'
@@ -46,6 +46,17 @@ describe('sqliteJournal', () => {
   testAcceptedAlerts(createPlace)
   testCustomerFilter(createPlace)
   testAtomicRemoval(createPlace)
+
+  test('serves more concurrent reads than a function can take arguments', { tags: 'full' }, async () => {
+    const place = createPlace()
+    const journal = await place.open()
+    onTestFinished(() => place.dispose())
+
+    const times = await Promise.all(Array.from({ length: 150_000 }, () => journal.knowsSinceMs('usage')))
+
+    expect(new Set(times).size).toBe(1)
+    await journal.close()
+  })
 })
 
 test('yields to the event loop while settling a large batch', async () => {

@@ -51,7 +51,8 @@ class Thread {
 
     port1.on('message', (answers: readonly TaskResult[]) => {
       const isUnderWay = this.#inbox.length > 0
-      this.#inbox.push(...answers)
+      // Not `push(...answers)`, which overflows the stack at about 120,000 arguments.
+      for (const answer of answers) this.#inbox.push(answer)
       if (!isUnderWay) this.#settleSome()
     })
     this.#worker.on('error', (error) => {
@@ -67,7 +68,7 @@ class Thread {
           received;
           received = threads.receiveMessageOnPort(port1)
         )
-          this.#inbox.push(...(received.message as readonly TaskResult[]))
+          for (const answer of received.message as readonly TaskResult[]) this.#inbox.push(answer)
         port1.close()
         this.#end()
         resolve()
