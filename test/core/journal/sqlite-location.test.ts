@@ -55,6 +55,20 @@ describe('parsing the journal path', () => {
   })
 })
 
+test.each([
+  ['data/billing.sqlite', 1],
+  [{ filename: 'data/billing.sqlite' }, 1],
+  [{ path: 'data/billing.sqlite', verbose: true }, 0],
+  [{ path: undefined, settle: 'lazy' }, 0],
+])('sqliteJournal(%j) logs %i warnings that it uses the default file', async (options, count) => {
+  const warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+  vi.stubEnv('BILLONCE_JOURNAL', undefined)
+
+  await sqliteJournal(options as object).close()
+
+  expect(warn.mock.calls).toEqual(Array(count).fill([expect.stringContaining(join(folder, '.billonce'))]))
+})
+
 test.each<readonly [string, RegExp]>([
   ['postgresql://ada:hunter2@db.example.com/app', /URL of a database.*postgresJournal/],
   ['"postgres://ada:hunter2@db.example.com/app"', /URL of a database.*postgresJournal/],
