@@ -139,7 +139,9 @@ function redactError(error: unknown, values: readonly SqlValue[]): Error {
   /** Shorter values are not redacted, because they would also match parts of ordinary words. */
   const MIN_LENGTH = 6
   const texts = values.map(String).filter(({ length }) => length >= MIN_LENGTH)
-  let message = (error instanceof Error && error.cause ? [error, error.cause] : [error]).map(String).join(': ')
+  // The SQLite plugins of Cordova and React Native reject with a plain `{ code, message }`.
+  const parts = error instanceof Error ? [error, error.cause] : [(error as Partial<Error> | null)?.message ?? error]
+  let message = parts.filter(Boolean).map(String).join(': ')
   for (const text of texts.sort((a, b) => b.length - a.length))
     message = message.replaceAll(text, '?').replaceAll(JSON.stringify(text), '?')
   return new Error(message)
