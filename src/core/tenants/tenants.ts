@@ -54,7 +54,7 @@ export interface Tenants {
    * `signal` apply to the whole pass. `elsewhere` lists the entries of other endpoints.
    *
    * @throws {JournalUnavailableError} the journal cannot be read. Entries of some scopes may have been sent
-   * @throws {ClientClosedError} `close()` was called before every scope had started
+   * @throws {ClientClosedError} after `close()`
    */
   resume(options?: ResumeOptions): Promise<ResumeSummary>
   /**
