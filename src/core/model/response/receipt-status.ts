@@ -89,7 +89,9 @@ function readStatus(receipt: object): string {
 }
 
 export function findCustomName(status: string, statuses: Statuses): string | undefined {
-  return Object.keys(statuses).find((name) => normalizeStatus(name) === normalizeStatus(status))
+  return Object.keys(statuses).find(
+    (name) => statuses[name] !== undefined && normalizeStatus(name) === normalizeStatus(status),
+  )
 }
 
 /** Removes case and separators. A minus sign stays, because `-1` is often the opposite of `1`. */
