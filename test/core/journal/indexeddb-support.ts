@@ -109,3 +109,15 @@ export function replaceProperty(object: object, name: string, descriptor: Proper
     else Reflect.deleteProperty(object, name)
   })
 }
+
+/** Wraps the listener methods as some tracers do, so that a call without `this` throws. */
+export function requireListenerTarget(): void {
+  for (const name of ['addEventListener', 'removeEventListener'] as const) {
+    const native = getMethod(globalThis, name)
+    function wrapped(this: EventTarget | undefined, ...args: unknown[]): void {
+      if (!this) throw new TypeError('Invalid value used as weak map key')
+      Reflect.apply(native, this, args)
+    }
+    replaceProperty(globalThis, name, { value: wrapped })
+  }
+}

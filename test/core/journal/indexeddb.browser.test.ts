@@ -21,6 +21,7 @@ import {
   openJournal,
   openRaw,
   replaceProperty,
+  requireListenerTarget,
   spyOnConnections,
 } from './indexeddb-support.ts'
 
@@ -791,6 +792,13 @@ describe('leases and Web Locks', () => {
     await journal.close()
     globalThis.dispatchEvent(new Event('pageshow'))
     await expect.poll(() => isHeld(journal.owner)).toBe(false)
+  })
+
+  test('stores a lease if a tracer has wrapped addEventListener', async () => {
+    requireListenerTarget()
+    const journal = openJournal()
+
+    expect(await journal.insert(claimed(journal), [])).toEqual({ inserted: true })
   })
 
   test('ignores mutations of an entry after the write was called', async () => {

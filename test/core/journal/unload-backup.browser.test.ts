@@ -2,7 +2,7 @@
 import { sampleEntry } from 'billonce/testing'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { createUnloadBackup } from '../../../src/core/journal/indexeddb/unload-backup.ts'
-import { newName } from './indexeddb-support.ts'
+import { newName, requireListenerTarget } from './indexeddb-support.ts'
 
 function setUpSite() {
   const name = newName()
@@ -30,6 +30,12 @@ test("a second call does not replace an operation's copy", () => {
 
   expect(callWhileLeaving()).toBe(true)
   expect(callWhileLeaving()).toBe(false)
+})
+
+test('saves a copy if a tracer has wrapped addEventListener', () => {
+  requireListenerTarget()
+
+  expect(setUpSite().callWhileLeaving()).toBe(true)
 })
 
 test.each(['storage', 'pageshow'])('an open page finds a new copy after the event %s', async (type) => {

@@ -88,8 +88,9 @@ export function createOwnerLock(): OwnerLock {
       if (!listening && typeof document !== 'undefined') {
         listening = new AbortController()
         const { signal } = listening
-        addEventListener('pagehide', unlock, { signal })
-        addEventListener('pageshow', relock, { signal })
+        // A tracer's wrapper can need `this`: https://github.com/open-telemetry/opentelemetry-js-contrib/issues/3639
+        globalThis.addEventListener('pagehide', unlock, { signal })
+        globalThis.addEventListener('pageshow', relock, { signal })
         document.addEventListener('freeze', unlock, { signal })
         document.addEventListener('resume', relock, { signal })
       }

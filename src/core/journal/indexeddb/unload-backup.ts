@@ -119,7 +119,7 @@ export function createUnloadBackup(
 
   function startListening(): void {
     state = 'outdated'
-    for (const [type, listener] of listeners) addEventListener(type, listener)
+    for (const [type, listener] of listeners) globalThis.addEventListener(type, listener)
 
     // The journal may first be used in `pagehide`, which is too late for the listeners.
     saveAllIfHidden()
@@ -152,7 +152,7 @@ export function createUnloadBackup(
 
   function close(): void {
     state = 'closed'
-    for (const [type, listener] of listeners) tryInPage(() => removeEventListener(type, listener))
+    for (const [type, listener] of listeners) tryInPage(() => globalThis.removeEventListener(type, listener))
   }
 
   return { guard, restore, close }
