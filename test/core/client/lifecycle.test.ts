@@ -7,7 +7,7 @@ import { ClientClosedError, createBillingClient, JournalUnavailableError, memory
 import type { BillingClient } from 'billonce'
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
 import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
-import { describe, expect, test, vi } from 'vitest'
+import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import {
   createJournalError,
   expectIdenticalRequests,
@@ -46,6 +46,58 @@ async function unhandledIn(action: () => Promise<void>): Promise<unknown[]> {
   }
   return unhandled
 }
+
+describe('in a prerendered page', () => {
+  function setUpPage() {
+    const page = Object.assign(new EventTarget(), { prerendering: true })
+    vi.stubGlobal('document', page)
+    onTestFinished(() => void vi.unstubAllGlobals())
+    const open = () => Object.assign(page, { prerendering: false }).dispatchEvent(new Event('prerenderingchange'))
+    return { ...setUp(), page, open }
+  }
+
+  test('a call stores nothing until the user opens the page, and its time limits start then', async () => {
+    const { billing, open } = setUpPage()
+
+    const charging = billing.charge(coffee, { ...order, deadlineMs: 1000, sendBeforeMs: 1000 })
+    await advanceTime(5000)
+    expect(await listAllEntries(billing)).toEqual([])
+
+    open()
+    expect(await settled(charging)).toMatchObject({ status: 'succeeded' })
+  })
+
+  test('cancel() stops a call that is waiting', async () => {
+    const { billing, fakeApi, open } = setUpPage()
+    const calls = [billing.charge(coffee, { ...order, background: true }), billing.cancel({ kind: 'charge', ...order })]
+
+    open()
+
+    expect(await settled(Promise.all(calls))).toMatchObject([{ status: 'queued' }, { status: 'canceled' }])
+    expect(fakeApi.ledger.effects).toEqual([])
+  })
+
+  test('close() lets a waiting call store its write', async () => {
+    const { billing, anotherClient, open } = setUpPage()
+    const calls = [billing.charge(coffee, { ...order, background: true }), billing.close()]
+
+    open()
+    await settled(Promise.all(calls))
+
+    expect(await settled(anotherClient().resume())).toMatchObject({ succeeded: 1 })
+  })
+
+  test("a call from the page's own listener does not overtake a waiting one", async () => {
+    const { billing, fakeApi, page, open } = setUpPage()
+    page.addEventListener('prerenderingchange', () => void billing.consumeCredits({ amount: 1 }, order))
+    void billing.charge(coffee, order)
+
+    open()
+    await advanceTime(1000)
+
+    expect(fakeApi.ledger.effects).toMatchObject([{ kind: 'charge' }, { kind: 'credits' }])
+  })
+})
 
 describe('close()', () => {
   test('waits for the attempt in flight, stores its result and starts no other', async () => {
