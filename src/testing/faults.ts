@@ -304,8 +304,12 @@ interface FaultPlan {
 
 /** `Faults` plus the internal method that the fake server calls. */
 export interface FaultBook extends Faults {
-  /** Decides which faults hit a request, and counts them. Call it once for each request. */
-  planFor(request: FaultRequest): FaultPlan
+  /**
+   * Decides which faults hit a request, and counts them. Call it once for each request.
+   *
+   * @param isWrite `false` for a batch or a network probe, which must not use up the `times` of an `inside` fault
+   */
+  planFor(request: FaultRequest, isWrite?: boolean): FaultPlan
 }
 
 /**
@@ -379,8 +383,10 @@ export function createFaults(initial: readonly Fault[] = []): FaultBook {
       list.length = 0
       hits.clear()
     },
-    planFor: (request) => {
-      const found = list.flatMap((fault) => resolve(fault, request) ?? [])
+    planFor: (request, isWrite = true) => {
+      const found = list
+        .flatMap((fault) => resolve(fault, request) ?? [])
+        .filter(({ fault }) => isWrite || getFaultStage(fault) !== 'inside')
       const front = found.find(({ fault }) => getFaultStage(fault) === 'front')
       const inside = found.filter(
         ({ fault }, index) =>

@@ -108,6 +108,15 @@ test('drops the whole batch on a crash at one item, but does not reapply finishe
   expect(ledger.effects.map(({ key }) => key)).toEqual(['a', 'b'])
 })
 
+test('keeps a limited crash for an item, because neither a probe nor the batch itself can have one', async () => {
+  const { askFor, fakeApi, ledger } = setUp({ faults: [crashAt('effect-made', { times: 1 })] })
+
+  await fakeApi.fetch('https://api.test/', { method: 'HEAD' })
+  await expect(askFor(item('a'))).rejects.toThrow('fetch failed')
+
+  expect(ledger.requests.map(({ faults }) => faults)).toEqual([[], [], ['crash']])
+})
+
 test.each([true, false])('reads batch item keys even with a custom keyOf (requiresKey: %s)', async (requiresKey) => {
   const { askFor, fakeApi } = setUp({ requiresKey, keyOf: ({ headers }) => headers.get('x-key') ?? undefined })
 
