@@ -22,6 +22,7 @@ const APP = `
   const journal = indexedDbJournal()
   const customer = new URLSearchParams(location.search).get('user')
   const scope = customer + '/live'
+  globalThis.session = { scope }
   const credentials = { authorization: 'Bearer ' + customer }
   const onSettled = { usage: ({ operationId }) => (globalThis.handled = operationId) }
   const billing = createBillingClient({ baseUrl: location.origin, scope, credentials, journal, onSettled, operationIds: 'local' })
@@ -155,6 +156,17 @@ describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () =>
     const tab = await openTab('ada')
     await tab.run('nowMs += 9 * 3_600_000; tick()')
     await expect.poll(listBilled, PATIENCE).toEqual(['ada 120000'])
+  })
+
+  test('does not bill the time after a sign-out', { tags: 'full' }, async () => {
+    const { openTab, listBilled } = await setUp()
+    const tab = await openTab('ada')
+    await tab.run('session.scope = undefined; tick()')
+    await tab.run("session.scope = 'ada/live'; nowMs += 1; tick()")
+
+    await expect.poll(listBilled, PATIENCE).toContain('ada 60001')
+    await tab.waitUntilSent()
+    expect(listBilled()).toEqual(['ada 60001'])
   })
 
   test('waits for its own user while another one is signed in', async () => {
