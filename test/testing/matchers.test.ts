@@ -36,6 +36,35 @@ test('matches an applied write by its fields', async () => {
   expect(fakeApi).toHaveNoEffect({ metadata: { operation: 'order-2' } })
 })
 
+test('compares a Date with the time that was sent', async () => {
+  const fakeApi = createFakeApi()
+  await post(fakeApi.fetch, { body: { ...charge, soldAt: new Date(1000) } })
+
+  expect(fakeApi).toHaveOneEffect({ soldAt: new Date(1000) })
+  expect(fakeApi).toHaveNoEffect({ soldAt: new Date(2000) })
+})
+
+test.each([{ operationId: 'order-1' }, { amout: 5000 }, { curerncy: 'usd' }, { customer_id: 'cus_1' }])(
+  'toHaveNoEffect(%j) throws, because it would overlook the effect',
+  async (fields) => {
+    const fakeApi = createFakeApi()
+    await post(fakeApi.fetch, { body: { ...charge, customer: 'cus_1' } })
+
+    expect(() => expect(fakeApi).toHaveNoEffect(fields)).toThrow(`No effect has the field ${Object.keys(fields)[0]}`)
+  },
+)
+
+test('toHaveNoEffect accepts a field that only other writes would have', async () => {
+  const fakeApi = createFakeApi()
+  await post(fakeApi.fetch)
+
+  expect(fakeApi).toHaveNoEffect({ tip: 5000 })
+  expect(fakeApi).toHaveNoEffect({ kind: 'refund', operationId: 'order-1' })
+
+  await post(fakeApi.fetch, { key: 'k2', body: { ...charge, operationId: 'order-2' } })
+  expect(fakeApi).toHaveNoEffect({ operationId: 'order-3' })
+})
+
 test('counts the writes that the fake Stripe applied', async () => {
   const stand = createStripe()
   const stripe = new Stripe('sk_test_1', { httpClient: Stripe.createFetchHttpClient(stand.fetch) })
