@@ -191,7 +191,8 @@ export function mentionsDuplicate(phrase: string, status: number): boolean {
  * first request may still be running.
  */
 export function isAlreadyExistsError(words: string): boolean {
-  return !words.includes('idempoten') && ALREADY_EXISTS.test(words)
+  // "Identity" must not match as "entity".
+  return !words.includes('idempoten') && ALREADY_EXISTS.test(words.replace(/identity(?=_with_|_?already)/, 'id'))
 }
 
 function stripOrigin(code: string): string {
