@@ -594,6 +594,15 @@ describe('commits', () => {
 })
 
 describe('listing', () => {
+  test('finds nothing for a null operation ID, instead of reporting blocked storage', async () => {
+    const journal = openJournal()
+    await journal.insert(first, [])
+
+    const page = await journal.list({ scope: first.scope, kind: first.kind, operationId: null as never }, 10)
+
+    expect(page.entries).toEqual([])
+  })
+
   test('lists deliverable entries without reading 2,000 final ones', { tags: 'full', timeout: 30_000 }, async () => {
     const journal = openJournal()
 
