@@ -13,6 +13,7 @@ import { FINAL_STATES, isFinal, isWindowOver, withoutUnseen } from '../core/mode
 import type { JournalEntry } from '../core/model/entry/entry.ts'
 import { isUnhandled } from '../core/model/entry/handler-state.ts'
 import { DAY_MS } from '../core/util/time.ts'
+import { warnOnce } from '../core/util/warn-once.ts'
 import { pruneEntry } from '../core/model/entry/transitions.ts'
 import type { Tenants } from '../core/tenants/tenants.ts'
 import { dependsOnRevisions, findProblem } from './alert-rules.ts'
@@ -140,11 +141,21 @@ function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
       .sort(([a], [b]) => (a < b ? -1 : 1))
   })
 
-  return {
-    bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)),
-    // `fromEntries` is safe for any kind name, including `__proto__`.
-    namesAtMs: Object.fromEntries(byKind),
+  // `fromEntries` is safe for any kind name, including `__proto__`.
+  const namesAtMs = Object.fromEntries(byKind)
+
+  // JavaScript may pass a number or a `Map`. It only keeps usage longer, because deleted usage can be billed again.
+  for (const name of ['entriesAfterMs', 'namesMs'] as const) {
+    const given: unknown = options[name]
+    const ms: unknown = given instanceof Map ? given.get('usage') : given
+    if (typeof ms !== 'number') continue
+
+    warnOnce(`${name} should be an object by kind, such as { usage: … }. A number or a Map can only keep usage longer.`)
+    const atMs = nowMs - Math.min(ms, Number.MAX_SAFE_INTEGER)
+    if (atMs < Number(namesAtMs['usage'])) namesAtMs['usage'] = atMs
   }
+
+  return { bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)), namesAtMs }
 }
 
 /** Either an entry to store without its body and receipt, or all revisions of an operation to delete. */

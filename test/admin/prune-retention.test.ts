@@ -1,7 +1,7 @@
 /** What `prune()` removes as entries age, and what it keeps so that a repeated call does not bill again. */
 import { prune, recordEvidence } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import { advanceTime, coffee, listAllEntries, recordNotApplied, settled, setUp, virtualTime } from '../support/world.ts'
 import { DAY_MS, inStateOf, order, ref, stored, webhook } from './entry-states.ts'
 
@@ -43,6 +43,27 @@ describe('prune()', () => {
 
     await advanceTime(2 * DAY_MS)
     await settled(prune(billing, { entriesAfterMs }))
+    expect(await listAllEntries(billing)).toMatchObject([{ kind: 'charge' }])
+  })
+
+  test.each<[object, number]>([
+    [{ entriesAfterMs: 400 * DAY_MS }, 400],
+    [{ entriesAfterMs: new Map([['usage', 400 * DAY_MS]]) }, 400],
+    [{ entriesAfterMs: 50 * DAY_MS, namesMs: 400 * DAY_MS }, 400],
+    [{ entriesAfterMs: DAY_MS }, 40],
+    [{ entriesAfterMs: NaN }, 40],
+  ])('with %o, which is not by kind, keeps usage for %i days and charges forever', async (options, days) => {
+    using _warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+    const { billing } = setUp()
+    await settled(billing.charge(coffee, order))
+    await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-1' }))
+
+    await advanceTime((days - 1) * DAY_MS)
+    expect(await settled(prune(billing, options))).toMatchObject({ operations: 0 })
+
+    await advanceTime(2 * DAY_MS)
+    expect(await settled(prune(billing, { entriesAfterMs: Infinity as never }))).toMatchObject({ operations: 0 })
+    await settled(prune(billing, options))
     expect(await listAllEntries(billing)).toMatchObject([{ kind: 'charge' }])
   })
 
