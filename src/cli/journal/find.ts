@@ -38,6 +38,11 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
     // A custom journal may ignore `keyPrefix`, so check it again.
     for await (const entry of scanEntries(store, { ...filter, keyPrefix }))
       if (entry.key.startsWith(keyPrefix) && matches(entry)) found.push(entry)
+
+    // `order-1001` is also the start of the key `order-10010-charge`, which must not hide the order itself.
+    if (keyPrefix === ref && found.length === 1 && found[0]?.operationId !== ref)
+      for await (const entry of scanEntries(store, { ...filter, operationId: ref }))
+        if (matches(entry)) found.push(entry)
     if (found.length > 0) return requireSingleMatch(found)
   }
 
