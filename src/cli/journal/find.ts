@@ -33,7 +33,7 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
     if (found.length > 0) return requireSingleMatch(keepLatestRevisions(found))
   }
 
-  const keyPrefix = ref.replace(/(?:…|\.\.\.)$/, '')
+  const keyPrefix = toKeyPrefix(ref)
   if (keyPrefix.length >= SHORT_KEY_LENGTH) {
     // A custom journal may ignore `keyPrefix`, so check it again.
     for await (const entry of scanEntries(store, { ...filter, keyPrefix }))
@@ -59,6 +59,11 @@ export async function resolveRef(store: JournalStore, ref: string, options: RefO
     'ERR_NOT_FOUND',
     `The journal has no such entry. Use a key, at least its first ${SHORT_KEY_LENGTH} characters, or the operationId, such as order-991 or charge:order-991.${hint}`,
   )
+}
+
+/** Drops the ellipsis of a key that was copied from a table. */
+export function toKeyPrefix(ref: string): string {
+  return ref.replace(/(?:…|\.\.\.)$/, '')
 }
 
 function isLookAlike(a: string | null, b: string): boolean {
