@@ -60,7 +60,7 @@ export const OLDER_THAN_HELP = 'how long a delivery, callback or webhook may tak
 
 export function addGroupFlags(command: Command): Command {
   return command
-    .option('--endpoint <endpoint>', 'only this endpoint, given as a URL or an ID', parseEndpointFlag)
+    .option('--endpoint <endpoint>', 'only this endpoint, given as a URL or an ID')
     .option('--scope <scope>', 'only operations of this scope')
 }
 

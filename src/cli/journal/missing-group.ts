@@ -2,6 +2,7 @@
 import { JournalUnavailableError } from 'billonce'
 import { scanEntries } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
+import { parseEndpointFlag } from '../input/flags.ts'
 import type { GroupFilter } from '../input/flags.ts'
 import { escapeControls } from '../output/format.ts'
 import type { Output } from '../output/output.ts'
@@ -39,6 +40,17 @@ export async function warnIfConfigJournalIsEmpty(store: JournalStore, out: Outpu
     'The journal of the config module is empty. If your application has billed anything, check that the module uses the same database name or file. If it does, the journal was dropped or emptied.',
   )
   return true
+}
+
+/** A client normalizes its `baseUrl`, but stores its `endpoint` option as it is, even if that is a URL. */
+export async function findStoredEndpoint(
+  store: JournalStore,
+  { scope, endpoint }: GroupFilter,
+): Promise<string | undefined> {
+  const normalized = endpoint && parseEndpointFlag(endpoint)
+  // The scope has an index. Without it, the search for a recent endpoint would read all older entries.
+  if (normalized === endpoint || (await hasRows(store, { scope, endpoint: normalized }))) return normalized
+  return (await hasRows(store, { scope, endpoint })) ? endpoint : normalized
 }
 
 /** Unlike `scanEntries`, this counts unreadable rows and Stripe's internal records, which show that the name is right. */
