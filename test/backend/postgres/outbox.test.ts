@@ -273,6 +273,14 @@ describe('enqueueing an existing operation', () => {
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
+  test('ignores the options of a waiting call if they are undefined', async () => {
+    const options = { operationId: 'order-1', background: undefined, deadlineMs: undefined, signal: undefined }
+
+    const outcome = await inTransaction((db) => enqueueIn(client(), db, 'charge', coffee, options))
+
+    expect(outcome.status).toBe('queued')
+  })
+
   test('reopens a canceled entry only if the transaction commits', async () => {
     const billing = client()
 
