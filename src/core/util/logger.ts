@@ -63,6 +63,33 @@ export function writeLog(level: Level, ...parts: unknown[]): void {
   else console[level](...parts)
 }
 
+/**
+ * Wraps a user's `onError`, so that a failure of it is logged. It would otherwise fail a request, or end the process as
+ * an unhandled rejection.
+ *
+ * @param options.hasCaller whether a call such as `resume()` is waiting. That call still gets what `onError` throws
+ */
+export function guardOnError<Args extends unknown[]>(
+  onError: (...args: Args) => unknown,
+  { hasCaller = false }: { hasCaller?: boolean } = {},
+): (...args: Args) => void {
+  return (...args) => {
+    const [error] = args
+    const logFailure = (failure: unknown): void => {
+      // A script may rethrow the error on purpose, to end with an exit code.
+      if (failure === error) throw failure
+      writeLog('error', 'billonce:', error, 'Your onError got this error, and threw:', failure)
+    }
+
+    try {
+      void Promise.resolve(onError(...args)).catch(logFailure)
+    } catch (failure) {
+      logFailure(failure)
+      if (hasCaller) throw failure
+    }
+  }
+}
+
 /** The fields of a thrown object that may be logged. */
 interface Thrown extends Partial<Error> {
   readonly code?: unknown
