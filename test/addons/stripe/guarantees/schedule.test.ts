@@ -198,7 +198,20 @@ describe('cost', { tags: 'full' }, () => {
     expect(failed).toEqual(['return-1'])
   })
 
-  test('a list of events that has failed is read again from where the last one ended', async () => {
+  test('a restore in test mode completes although the list of events always gets a 404', async () => {
+    const shop = openOldShop()
+    const payments = shop.newBackend({
+      onRefundFailed() {},
+      fetch: async (url, init) =>
+        new Request(url).url.includes('/v1/events')
+          ? new Response('', { status: 404 })
+          : await shop.stripe.fetch(url, init),
+    })
+
+    await expect(settled(payments.restore({ since: new Date() }))).resolves.toBeUndefined()
+  })
+
+  test.each([503, 404, 400])('after a %i, the events are read again from where the last list ended', async (code) => {
     const failed: string[] = []
     const shop = openOldShop({ backend: { onRefundFailed: (_, id) => void failed.push(id) } })
 
@@ -206,7 +219,7 @@ describe('cost', { tags: 'full' }, () => {
     await shop.payments.refund(ID, { id: 'return-1' })
     await runCron(shop, HOUR_MS, HOUR_MS)
     shop.stripe.settleRefund(shop.stripe.ledger.refunds[0]?.id ?? '', 'failed')
-    shop.stripe.faults.add(status(503))
+    shop.stripe.faults.add(status(code))
     await runCron(shop, 5 * HOUR_MS, HOUR_MS)
     shop.stripe.faults.clear()
     await runCron(shop, 2 * HOUR_MS, HOUR_MS)
