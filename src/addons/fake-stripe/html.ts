@@ -72,8 +72,13 @@ export function redirect(url: URL): Delivery {
   return { how: 'reply', status: 303, headers: { location: url.href }, body: '' }
 }
 
-/** @param amount in the smallest unit of the currency */
+/**
+ * @param amount in Stripe's minor units, which differ from those of `Intl` for ISK, HUF and others
+ *   (https://docs.stripe.com/currencies#minor-units)
+ */
 export function formatMoney(amount: number, currency: string): string {
-  const format = new Intl.NumberFormat('en', { style: 'currency', currency })
-  return format.format(amount / 10 ** (format.resolvedOptions().maximumFractionDigits ?? 0))
+  const isZeroDecimal = /bif|clp|djf|gnf|jpy|kmf|krw|mga|pyg|rwf|vnd|vuv|xaf|xof|xpf/i.test(currency)
+  const decimals = isZeroDecimal ? 0 : /bhd|jod|kwd|omr|tnd/i.test(currency) ? 3 : 2
+  const format = new Intl.NumberFormat('en', { style: 'currency', currency, maximumFractionDigits: decimals })
+  return format.format(amount / 10 ** decimals)
 }
