@@ -1,4 +1,5 @@
 /** When the copies in `localStorage` are saved and moved. test/docs/page-unload.test.ts has real unloads. */
+import { indexedDbJournal } from 'billonce/stores/indexeddb'
 import { sampleEntry } from 'billonce/testing'
 import { expect, onTestFinished, test, vi } from 'vitest'
 import { createUnloadBackup } from '../../../src/core/journal/indexeddb/unload-backup.ts'
@@ -14,15 +15,15 @@ function setUpSite() {
   }
 
   /** Opens a page whose first call comes in `pagehide`. Returns whether it has saved a copy. */
-  function callWhileLeaving(): boolean {
+  function callWhileLeaving(entry = sampleEntry({ state: 'pending' })): boolean {
     const hidden = vi.spyOn(document, 'hidden', 'get').mockReturnValue(true)
-    const call = openPage().guard(() => sampleEntry({ state: 'pending' }))
+    const call = openPage().guard(() => entry)
     hidden.mockRestore()
     onTestFinished(call.end)
     return call.hasCopy()
   }
 
-  return { openPage, callWhileLeaving }
+  return { name, openPage, callWhileLeaving }
 }
 
 test("a second call does not replace an operation's copy", () => {
@@ -69,4 +70,18 @@ test('a closed journal moves nothing', async () => {
   await page.restore()
 
   expect(page.insert).not.toHaveBeenCalled()
+})
+
+test.each([
+  ['each endpoint that has an explicit ID', true, 3],
+  ['only one of several URLs, which may be the same server', false, 1],
+])("stores an operation's copy for %s", async (_, endpointNamed, count) => {
+  const { name, callWhileLeaving } = setUpSite()
+  const journal = indexedDbJournal({ name })
+  onTestFinished(() => journal.close())
+
+  for (const endpoint of ['a', 'b', 'c'])
+    callWhileLeaving({ ...sampleEntry({ state: 'pending' }), endpoint, endpointNamed })
+
+  expect((await journal.list({}, 10)).entries).toHaveLength(count)
 })

@@ -71,7 +71,13 @@ export function indexedDbJournal(options: IndexedDbOptions = {}): JournalStore {
     const { eventAtMs, kind, window } = entry
     const mayPredateJournal =
       eventAtMs !== null && window.names === 'shared' && eventAtMs <= (await readKnowsSinceMs(database, kind))
-    await queueInsert(initEntry({ ...entry, mayPredateJournal }, entry.highestWallMs), [])
+    const saved = initEntry({ ...entry, mayPredateJournal }, entry.highestWallMs)
+
+    // As in `decideOpening`, endpoints with explicit IDs are separate servers, and each gets the operation.
+    const isSeparate = (other: JournalEntry): boolean =>
+      other.endpoint !== entry.endpoint && other.endpointNamed && entry.endpointNamed
+    let result = await queueInsert(saved, [])
+    while (!result.inserted && result.found.every(isSeparate)) result = await queueInsert(saved, result.found)
   }
 
   // A spread would call the `owner` getter, which needs `crypto`.
