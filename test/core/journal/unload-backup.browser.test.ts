@@ -85,3 +85,27 @@ test.each([
 
   expect((await journal.list({}, 10)).entries).toHaveLength(count)
 })
+
+test('a hidden page that closes saves its running call, but none that has ended', async () => {
+  const page = setUpSite().openPage()
+  await page.restore()
+  const hidden = vi.spyOn(document, 'hidden', 'get').mockReturnValue(true)
+  onTestFinished(() => hidden.mockRestore())
+
+  const ended = page.guard(() => sampleEntry({ state: 'pending', operationId: 'ended' }))
+  const running = page.guard(() => sampleEntry({ state: 'pending', operationId: 'running' }))
+  onTestFinished(running.end)
+  ended.end()
+  dispatchEvent(new Event('pagehide'))
+
+  expect([ended.hasCopy(), running.hasCopy()]).toEqual([false, true])
+})
+
+test("does not move another journal's copy", async () => {
+  expect(setUpSite().callWhileLeaving()).toBe(true)
+  const page = setUpSite().openPage()
+
+  await page.restore()
+
+  expect(page.insert).not.toHaveBeenCalled()
+})
