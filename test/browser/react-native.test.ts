@@ -56,6 +56,24 @@ test('usePayment pays without a journal, and retries a lost request', async () =
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
+test.each([
+  ['in several chunks', 200, ['{"id":', '"ch_', '1"}'], { status: 'succeeded', receipt: { id: 'ch_1' } }],
+  ['without a chunk', 401, [], { reason: 'unauthorized' }],
+])("reads a response that Expo's fetch streams %s", async (_, status, chunks, expected) => {
+  const body = new ReadableStream({
+    start(controller) {
+      for (const chunk of chunks) controller.enqueue(new TextEncoder().encode(chunk))
+      controller.close()
+    },
+  })
+  const response = new Response(body, { status, headers: { 'content-type': 'application/json' } })
+  const { billing } = setUp({ client: { fetch: async () => response } })
+  // React Native's Blob neither takes nor returns bytes.
+  vi.stubGlobal('Blob', undefined)
+
+  expect(await settled(billing.charge(chairs, order))).toMatchObject({ ...expected, attempts: 1 })
+})
+
 test('useOperation and useOpenOperations follow a write', async () => {
   const { billing } = setUp()
 
