@@ -414,3 +414,12 @@ test.each(casesOfRun([1, 2, 3, 4, 5]))(
     await Promise.all([billing.close(), other.close()])
   },
 )
+
+test('obeys the Retry-After of a 503 whose body is not UTF-8', async () => {
+  const page = Buffer.from('<h1>Störung</h1>', 'latin1')
+  const respond = async () => new Response(page, { status: 503, headers: { 'retry-after': '120' } })
+  const { billing } = setUpBatches({}, {}, { between: () => respond })
+
+  const outcomes = await settled(Promise.all(numbers(3).map((number) => record(billing, number))))
+  expect(outcomes.map(({ attempts }) => attempts)).toEqual([1, 1, 1])
+})
