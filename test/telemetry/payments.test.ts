@@ -60,6 +60,19 @@ test('a listener that throws does not break a payment, and one that unsubscribed
   expect(events).toEqual([])
 })
 
+test('a listener that subscribes again gets each event once', async () => {
+  const shop = openShop()
+  const events = listen(shop)
+  const heard: PaymentEvent[] = []
+  let stop = shop.payments.subscribe(function renew(event) {
+    stop()
+    if (heard.push(event) < 100) stop = shop.payments.subscribe(renew)
+  })
+
+  await postCharge(shop, VISA)
+  expect(heard).toEqual(events)
+})
+
 test('instrument(payments) records a failing onPaid as an error span and in a metric', async () => {
   const shop = openShop({ backend: { onPaid: () => Promise.reject(new Error('The database is down.')) } })
   const telemetry = createTelemetry()

@@ -2,7 +2,7 @@
  * The events of `stripePayments`. Like a client's, they are safe to log: they identify an order's revision by its key,
  * and never contain an order ID, a body or a secret.
  */
-import { callListener } from '../../core/events.ts'
+import { callListeners } from '../../core/events.ts'
 import type { BillingEvent } from '../../core/events.ts'
 
 /** A step that has ended. */
@@ -70,7 +70,7 @@ export class PaymentEvents {
   }
 
   readonly emit = (event: PaymentEvent): void => {
-    for (const listener of this.#listeners) callListener(listener, event)
+    callListeners(this.#listeners, event)
   }
 
   /**

@@ -7,7 +7,7 @@ import { exponentialMs } from '../../core/backoff.ts'
 import { writeLog } from '../../core/util/logger.ts'
 import { assertKnownPageOptions } from '../../core/util/option-readers.ts'
 import { mustBe } from '../../core/errors.ts'
-import { callListener } from '../../core/events.ts'
+import { callListeners } from '../../core/events.ts'
 import type { ChargeParams } from '../../core/model/operation/builtin-writes.ts'
 import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import { parseObjectId, readName } from '../../core/model/operation/identifiers.ts'
@@ -326,7 +326,7 @@ export class PaymentTracker {
     const hasData = 'data' in state || 'data' in this.state
     if (hasData ? JSON.stringify(state) === JSON.stringify(this.state) : isSameState(state, this.state)) return
     this.state = state
-    for (const listener of this.#listeners) callListener(listener, undefined)
+    callListeners(this.#listeners, undefined)
   }
 
   readonly #fetch: typeof fetch = (url, init) => {

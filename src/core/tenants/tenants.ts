@@ -10,7 +10,7 @@ import type { BillingClientOptions } from '../client/options.ts'
 import { waitForCalls, waitForCount } from '../scheduler/pass/plan.ts'
 import type { ResumeSummary } from '../scheduler/pass/summary.ts'
 import { ClientClosedError, mustBe, throwInvalid } from '../errors.ts'
-import { callListener } from '../events.ts'
+import { callListeners } from '../events.ts'
 import type { BillingEvent } from '../events.ts'
 import type { OpenCount } from '../journal/store.ts'
 import { readName } from '../model/operation/identifiers.ts'
@@ -102,16 +102,14 @@ export function createTenants(options: TenantsOptions): Tenants {
   const rootClient = createBillingClient({ ...options, scope: 'all' })
   const root = getInternals(rootClient)
   const skipped = new SkippedTotals(root.background.skipped, root.settings.endpoint)
-  const listeners = new Set<(event: BillingEvent, scope: string | undefined) => void>()
+  const listeners = new Set<(emitted: ScopedEvent) => void>()
   const subscriptions = new Set<object>()
   const starts = new Set<object>()
   let dispatcher: Dispatcher | undefined
   let stopHandlers: (() => void) | undefined
   let isClosed = false
 
-  const emit = (event: BillingEvent, scope?: string): void => {
-    for (const listener of listeners) callListener(() => listener(event, scope), undefined)
-  }
+  const emit = (event: BillingEvent, scope?: string): void => callListeners(listeners, { event, scope })
   rootClient.subscribe(emit)
 
   const clients = new ScopeClients(root, (event, scope) => {
@@ -183,11 +181,16 @@ export function createTenants(options: TenantsOptions): Tenants {
     },
     subscribe(listener) {
       // Wrapped, so that a listener that subscribes twice is called twice.
-      const own: typeof listener = (event, scope) => listener(event, scope)
+      const own = ({ event, scope }: ScopedEvent): void => listener(event, scope)
       listeners.add(own)
       return () => void listeners.delete(own)
     },
     close,
     [Symbol.asyncDispose]: () => close(),
   }
+}
+
+interface ScopedEvent {
+  readonly event: BillingEvent
+  readonly scope: string | undefined
 }

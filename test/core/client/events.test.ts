@@ -92,6 +92,31 @@ test('a listener may charge, close or unsubscribe from inside the callback', asy
   expect(fakeApi.ledger.effects).toHaveLength(3)
 })
 
+test('a listener that subscribes again gets each event once', async () => {
+  const { billing, events } = setUp()
+  const heard: BillingEvent[] = []
+  const listenOnce = (): void => {
+    const stop = billing.subscribe((event) => {
+      stop()
+      if (heard.push(event) < 100) listenOnce()
+    })
+  }
+  listenOnce()
+
+  await settled(billing.charge(coffee, order))
+  expect(heard).toEqual(events)
+})
+
+test('a listener that another one has just unsubscribed is not called', async () => {
+  const { billing } = setUp()
+  const heard: BillingEvent[] = []
+  billing.subscribe(() => stop())
+  const stop = billing.subscribe((event) => heard.push(event))
+
+  await settled(billing.charge(coffee, order))
+  expect(heard).toEqual([])
+})
+
 test('unsubscribes each subscription separately, even for the same listener', async () => {
   const { billing } = setUp()
   let heard = 0
