@@ -107,6 +107,17 @@ test('an abort while the entry is being stored ends the call and sends nothing',
   expect(await settled(billing.charge(coffee, order))).toMatchObject({ status: 'succeeded' })
 })
 
+test('an abort while a deferred entry is reloaded is not reported as a failure of the journal', async () => {
+  const { billing } = setUp({ journal: slowJournal(memoryJournal(), 50), fakeApi: { faults: [status(429)] } })
+  const controller = new AbortController()
+  billing.subscribe(({ type }) => {
+    if (type === 'delivery-ended') setTimeout(() => controller.abort(), 10)
+  })
+
+  const error = await settled(billing.charge(coffee, { ...order, signal: controller.signal }).catch(thrown))
+  expect(error).toMatchObject({ code: 'ERR_DELIVERY_ABORTED', sentByThisCall: true })
+})
+
 test('an abort while credentials are loading ends the call at once', async () => {
   const { billing, fakeApi } = setUp({ client: { credentials: () => new Promise(() => {}) } })
   const controller = new AbortController()
