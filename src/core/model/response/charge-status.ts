@@ -123,15 +123,18 @@ export function describeStatusField({ name, value }: StatusField): string {
 
 function readChargeStatus(receipt: ReceiptBody, statuses: Statuses): StatusReading {
   const fields = listStatusFields(receipt)
-  // An envelope can say `status: 'ok'` beside a failed payment.
+  const saysPaid = receipt.reply['paid'] === true || fields.some(({ value }) => normalizeStatus(value) === 'paid')
+
+  // An envelope can say `status: 'ok'` beside a failed payment. Beside "paid", the failure may be an earlier attempt's.
+  const saysFailed = (value: string): boolean =>
+    isFailed(value) || (!saysPaid && findCustomMeaning(value, statuses) === 'not-applied')
   const field =
-    fields.find(({ name, value }) => normalizeStatus(name).startsWith('payment') && isFailed(value)) ?? fields[0]
+    fields.find(({ name, value }) => normalizeStatus(name).startsWith('payment') && saysFailed(value)) ?? fields[0]
   if (!field) return PAID
 
   const customMeaning = findCustomMeaning(field.value, statuses)
   if (customMeaning) return { isKnown: true, meaning: customMeaning, field }
 
-  const saysPaid = receipt.reply['paid'] === true || fields.some(({ value }) => normalizeStatus(value) === 'paid')
   if (saysPaid || isPaid(field.value)) return PAID
 
   // `'*': 'failed'` only holds the charge too, because the value may mean paid.
