@@ -8,9 +8,9 @@ import type { Receipt } from './verdict.ts'
 /** The fields that a receipt is checked against by default, because they mean the same in every kind of write. */
 const MONEY_FIELDS: readonly string[] = ['amount', 'currency', 'quantity']
 
-/** Picks the request fields that a receipt must match, if it includes them. */
+/** Picks the request fields that a receipt must match, if it includes them. The server may fill in a `null`. */
 export function pickExpectedFields(fields: JsonObject, repeated: readonly string[] = MONEY_FIELDS): JsonObject {
-  return Object.fromEntries(Object.entries(fields).filter(([name]) => repeated.includes(name)))
+  return Object.fromEntries(Object.entries(fields).filter(([name, value]) => value !== null && repeated.includes(name)))
 }
 
 /**
