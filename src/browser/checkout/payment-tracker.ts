@@ -126,6 +126,8 @@ export class PaymentTracker {
   }
 
   async #sendTry(params: ChargeParams): Promise<void> {
+    const earlierTry = this.#knowledge.openTry
+
     try {
       assertKnownPageOptions(params, ['amount', 'currency', 'paymentMethod', 'customer', 'description', 'metadata'])
       const session = this.#session ?? this.#start()
@@ -145,7 +147,9 @@ export class PaymentTracker {
       await this.#applyResult(session, result)
     } catch (error) {
       writeLog('error', error)
-      this.#update({ failure: { code: 'error', error } })
+      // This attempt has ended, but an earlier one or that of another tab may still be open.
+      const openTry = earlierTry ?? (await this.#session?.client.findOpenTry(Date.now()))
+      this.#update({ openTry, failure: { code: 'error', error } })
       this.refresh()
     }
   }
