@@ -163,6 +163,9 @@ const MENTIONS_DUPLICATE = new RegExp(`already_?(been_)?${EXISTS_VERBS}|^duplica
 export const MENTIONS_WRITE: RegExp = new RegExp(`${WRITE_NOUNS}|key|_id_`)
 /** "Payment already received", "An event with this name already exists" */
 export const MENTIONS_PAYMENT_OR_FIELD: RegExp = /charge|payment|_with_/
+/** "Customer record already exists". It is matched against the raw text, to spare "Customer 7: record already exists". */
+export const CUSTOMER_EXISTS: RegExp =
+  /^((an?|the|this) )?(account|customer|subscription|user)([ _-]?(entity|object|record|resource))?[ _-]?already[ _-]?exist/i
 /** "A request for this order is in progress" */
 export const REQUEST_IN_PROGRESS: RegExp = /request\w{0,40}_in_?progress/
 
