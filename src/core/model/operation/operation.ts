@@ -117,7 +117,9 @@ export function readPath(value: unknown, field: string): string {
   const path = typeof value === 'string' ? value.replace(/^\//, '') : ''
 
   // A scheme, a second leading slash or a `..` segment could send the request and its credentials outside `baseUrl`.
-  const isRelativePath = /^(?![a-z][a-z\d+.-]*:)[^/?#\s\\][^?#\s\\]*$/i.test(path)
+  // `/events:ingest` has no scheme.
+  const SCHEME = /^[a-z][a-z\d+.-]*:|^\/[a-z][a-z\d+.-]*:\//i
+  const isRelativePath = /^[^/?#\s\\][^?#\s\\]*$/.test(path) && !SCHEME.test(String(value))
   const DOT_SEGMENT = /(^|\/)(\.|%2e){1,2}(\/|$)/i
   mustBe(isRelativePath && !DOT_SEGMENT.test(path), field, 'relative to baseUrl, without query and fragment')
 
