@@ -23,7 +23,7 @@ export function matchesRequest(expected: JsonObject, receipt: Receipt): boolean 
     const actual = fields[name]
     if (actual === undefined || actual === null || actual === asked) return true
     // Some servers return the expanded customer object instead of its ID.
-    if (typeof asked === 'string' && isJsonObject(actual)) return parseId(actual['id']) === asked
+    if (typeof asked === 'string' && isJsonObject(actual)) return parseId(actual['id'] ?? actual['_id']) === asked
     const comparable = toComparable(asked)
     const other = toComparable(actual)
     if (comparable === other) return true
