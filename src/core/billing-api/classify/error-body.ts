@@ -174,9 +174,12 @@ function toReceivedError(
   const description = normalizePhrase([message, reply['error']].find((text) => typeof text === 'string') ?? '')
   if (!about && mentionsDuplicate(description, status) && MENTIONS_WRITE.test(description)) about = 'maybe-existing'
 
+  // NestJS sends a list, with a message for each invalid field.
+  const messages = [message].flat().filter((text) => typeof text === 'string')
+
   return {
     ...(code === undefined ? {} : { code }),
-    ...(typeof message === 'string' ? { message } : {}),
+    ...(messages.length > 0 ? { message: messages.join('; ') } : {}),
     about,
     reply,
   }
