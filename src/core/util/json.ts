@@ -82,7 +82,7 @@ function readValue(value: unknown, path: string, ancestors: readonly object[]): 
 export function applyToJson(value: object): unknown {
   const { toJSON } = value as { readonly toJSON?: unknown }
   // An invalid Date serializes to `null`. Return the Date instead, so that it is rejected as a class instance.
-  return (typeof toJSON === 'function' && (toJSON.call(value) as unknown)) || value
+  return typeof toJSON === 'function' ? ((toJSON.call(value) as unknown) ?? value) : value
 }
 
 /**

@@ -206,6 +206,10 @@ describe('JSON validation', () => {
     expect(read).toEqual(JSON.parse(JSON.stringify(value)))
   })
 
+  test.each([0, false, ''])('accepts a toJSON that returns %j', (json) => {
+    expect(readJson({ toJSON: () => json }, 'value')).toBe(json)
+  })
+
   test('accepts 64 levels of nesting and all safe integers, and turns -0 into 0', () => {
     expect(toCanonicalJson(readJson(deep(64), 'value'))).toBe(`${'['.repeat(64)}1${']'.repeat(64)}`)
     expect(toCanonicalJson(readJson([2 ** 53 - 1, 1 - 2 ** 53, -0, 1e-7], 'value'))).toBe(
