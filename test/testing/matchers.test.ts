@@ -1,8 +1,9 @@
 /** The matchers: when they pass, and what their failure messages say. */
+// @fresh-modules
 import { createFakeApi, type EffectMatchers, loseResponse, matchers } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import { charge, post } from './post.ts'
 
 declare module 'vitest' {
@@ -44,7 +45,7 @@ test('compares a Date with the time that was sent', async () => {
   expect(fakeApi).toHaveNoEffect({ soldAt: new Date(2000) })
 })
 
-test.each([{ operationId: 'order-1' }, { amout: 5000 }, { curerncy: 'usd' }, { customer_id: 'cus_1' }])(
+test.each([{ amout: 5000 }, { curerncy: 'usd' }, { customer_id: 'cus_1' }])(
   'toHaveNoEffect(%j) throws, because it would overlook the effect',
   async (fields) => {
     const fakeApi = createFakeApi()
@@ -59,10 +60,21 @@ test('toHaveNoEffect accepts a field that only other writes would have', async (
   await post(fakeApi.fetch)
 
   expect(fakeApi).toHaveNoEffect({ tip: 5000 })
-  expect(fakeApi).toHaveNoEffect({ kind: 'refund', operationId: 'order-1' })
+})
 
-  await post(fakeApi.fetch, { key: 'k2', body: { ...charge, operationId: 'order-2' } })
-  expect(fakeApi).toHaveNoEffect({ operationId: 'order-3' })
+test('toHaveNoEffect({ operationId }) passes, and warns once unless that field is sent', async () => {
+  using warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+  const [withId, withoutId] = [createFakeApi(), createFakeApi()]
+  await post(withId.fetch, { body: { ...charge, operationId: 'order-1' } })
+  await post(withoutId.fetch)
+
+  expect(withId).toHaveNoEffect({ operationId: 'order-2' })
+  expect(withId).not.toHaveNoEffect({ operationId: 'order-1' })
+  expect(warn).not.toHaveBeenCalled()
+
+  expect(withoutId).toHaveNoEffect({ operationId: 'order-2' })
+  expect(withoutId).toHaveNoEffect({ operationId: 'order-3' })
+  expect(warn.mock.calls).toEqual([[expect.stringMatching(/is not sent.*outcome\.key/)]])
 })
 
 test('counts the writes that the fake Stripe applied', async () => {
