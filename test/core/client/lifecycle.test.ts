@@ -8,6 +8,7 @@ import type { BillingClient } from 'billonce'
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
 import { createFakeApi, delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
+import { collectUnhandled } from '../../support/unhandled.ts'
 import {
   createJournalError,
   expectIdenticalRequests,
@@ -30,22 +31,6 @@ import {
 virtualTime()
 
 const order = { operationId: 'order-1' }
-
-/** Collects the unhandled rejections that occur while `action` runs. */
-async function unhandledIn(action: () => Promise<void>): Promise<unknown[]> {
-  const unhandled: unknown[] = []
-  const before = process.listeners('unhandledRejection')
-  process.removeAllListeners('unhandledRejection')
-  process.on('unhandledRejection', (reason) => unhandled.push(reason))
-  try {
-    await action()
-    await flushPending()
-  } finally {
-    process.removeAllListeners('unhandledRejection')
-    for (const listener of before) process.on('unhandledRejection', listener)
-  }
-  return unhandled
-}
 
 describe('in a prerendered page', () => {
   function setUpPage() {
@@ -264,7 +249,7 @@ describe('unhandled rejections', () => {
     let isFailing = false
     const events: string[] = []
 
-    const unhandled = await unhandledIn(async () => {
+    const unhandled = await collectUnhandled(async () => {
       const inner = memoryJournal()
       const { billing, anotherClient } = setUp({ journal: inner, fakeApi: { faults: [loseResponse()] } })
       await settled(billing.charge(coffee, { ...order, deadlineMs: 100 }))
@@ -293,7 +278,7 @@ describe('unhandled rejections', () => {
   })
 
   test('a failed call that is not awaited causes exactly one unhandled rejection', async () => {
-    const unhandled = await unhandledIn(async () => {
+    const unhandled = await collectUnhandled(async () => {
       const journal = interceptJournal(memoryJournal(), () => Promise.reject(createJournalError()))
       const { billing } = setUp({ journal })
       void billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'job-1' })
@@ -306,7 +291,7 @@ describe('unhandled rejections', () => {
   })
 
   test('two callers of one failing delivery each get the error, and none is unhandled', async () => {
-    const unhandled = await unhandledIn(async () => {
+    const unhandled = await collectUnhandled(async () => {
       let isFailing = false
       const journal = interceptJournal(memoryJournal(), (call, run) =>
         isFailing && call.method === 'replace' ? Promise.reject(createJournalError()) : run(),
@@ -323,7 +308,7 @@ describe('unhandled rejections', () => {
   })
 
   test('an abort, a deadline and close() cause no unhandled rejection', async () => {
-    const unhandled = await unhandledIn(async () => {
+    const unhandled = await collectUnhandled(async () => {
       let isFailing = false
       const journal = interceptJournal(memoryJournal(), (_call, run) =>
         isFailing ? Promise.reject(createJournalError()) : run(),
