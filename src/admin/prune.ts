@@ -29,6 +29,8 @@ export interface PruneOptions {
    * How long whole entries are kept after an operation became final, per kind, in milliseconds. An entry prevents
    * duplicates even without its body. Kinds that are not listed are kept forever, so that a backfill a year later is
    * not billed again. So are all entries that were written with the client option `operationIds: 'local'`.
+   *
+   * A common misspelling of `usage`, such as `recordUsage`, logs a warning, and can only keep usage longer.
    * @default `{ usage: 40 days }`
    */
   readonly entriesAfterMs?: Readonly<Record<string, number>> | undefined
@@ -66,9 +68,9 @@ export const prune: {
   // A method type, so that a wrapper that takes no `tenants` is still a `typeof prune`.
   prune(source: BillingClient | Tenants, options?: PruneOptions): Promise<PruneSummary>
 }['prune'] = async (source, options = {}) => {
-  const { calls, journal, place } = readSource(source)
+  const { billingApi, calls, journal, place } = readSource(source)
   calls.assertOpen()
-  const due = readCutoffs(options, journal.clock.nowMs())
+  const due = readCutoffs(options, billingApi.definitions, journal.clock.nowMs())
   const { dryRun: isDryRun = false, onProgress } = options
   mustBe(typeof isDryRun === 'boolean', 'dryRun', 'true or false')
 
@@ -118,7 +120,10 @@ async function* listDuePages(journal: Journal, place: Place, due: Prunable): Asy
 /** The current name of each deprecated option. */
 const RENAMED = { finalMs: 'bodiesAfterMs', namesMs: 'entriesAfterMs' } as const
 
-function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
+/** Such as `recordUsage`, `usages` or `usageMs`. It is narrow, because `storage-usage` may be another client's kind. */
+const MISSPELLED_USAGE = /^(?:record[_-]?)?(?:usage|useage|usgae)(?:s|ms)?$/i
+
+function readCutoffs(options: PruneOptions, definitions: ReadonlyMap<string, unknown>, nowMs: number): Prunable {
   assertKnownOptions(options, ['dryRun', 'onProgress', ...Object.entries(RENAMED).flat()], '')
 
   const readRenamed = <T>(oldName: keyof typeof RENAMED, read: (value: unknown, name: string) => T): T => {
@@ -144,15 +149,28 @@ function readCutoffs(options: PruneOptions, nowMs: number): Prunable {
   // `fromEntries` is safe for any kind name, including `__proto__`.
   const namesAtMs = Object.fromEntries(byKind)
 
-  // JavaScript may pass a number or a `Map`. It only keeps usage longer, because deleted usage can be billed again.
+  // A guess at what was meant must only keep usage longer, because deleted usage can be billed again.
+  const keepUsageAfter = (atMs: number): void => {
+    if (atMs < Number(namesAtMs['usage'])) namesAtMs['usage'] = atMs
+  }
+
+  for (const [kind, atMs] of byKind) {
+    if (definitions.has(kind) || !MISSPELLED_USAGE.test(kind)) continue
+
+    warnOnce(
+      `prune() does not know the kind ${kind}, and keeps usage for at least that long. Write { usage: … }, or add your own kind to the client's writes.`,
+    )
+    keepUsageAfter(atMs)
+  }
+
+  // JavaScript may pass a number or a `Map`.
   for (const name of ['entriesAfterMs', 'namesMs'] as const) {
     const given: unknown = options[name]
     const ms: unknown = given instanceof Map ? given.get('usage') : given
     if (typeof ms !== 'number') continue
 
     warnOnce(`${name} should be an object by kind, such as { usage: … }. A number or a Map can only keep usage longer.`)
-    const atMs = nowMs - Math.min(ms, Number.MAX_SAFE_INTEGER)
-    if (atMs < Number(namesAtMs['usage'])) namesAtMs['usage'] = atMs
+    keepUsageAfter(nowMs - Math.min(ms, Number.MAX_SAFE_INTEGER))
   }
 
   return { bodiesAtMs: readRenamed('finalMs', (value, name) => readCutoff(value, name, 30 * DAY_MS)), namesAtMs }

@@ -1,4 +1,5 @@
 /** What `prune()` removes as entries age, and what it keeps so that a repeated call does not bill again. */
+import { jsonWrite } from 'billonce'
 import { prune, recordEvidence } from 'billonce/admin'
 import { savedFailure, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
@@ -65,6 +66,37 @@ describe('prune()', () => {
     expect(await settled(prune(billing, { entriesAfterMs: Infinity as never }))).toMatchObject({ operations: 0 })
     await settled(prune(billing, options))
     expect(await listAllEntries(billing)).toMatchObject([{ kind: 'charge' }])
+  })
+
+  test.each([
+    ['recordUsage', 400, 400],
+    ['Usage', 400, 400],
+    ['usages', 400, 400],
+    ['record_usage', 1, 40],
+  ])('warns once of the misspelled kind %s at %i days, and keeps usage for %i', async (kind, askedDays, days) => {
+    using warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+    const { billing } = setUp()
+    const entriesAfterMs = { [kind]: askedDays * DAY_MS }
+    await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-1' }))
+
+    await advanceTime((days - 1) * DAY_MS)
+    expect(await settled(prune(billing, { entriesAfterMs }))).toMatchObject({ operations: 0 })
+
+    await advanceTime(2 * DAY_MS)
+    expect(await settled(prune(billing, { entriesAfterMs }))).toMatchObject({ operations: 1 })
+    expect(warn.mock.calls).toEqual([[expect.stringContaining(kind)]])
+  })
+
+  test('does not take a custom kind for a misspelled kind', async () => {
+    using warn = vi.spyOn(console, 'warn').mockImplementation(() => {})
+    const { billing } = setUp({ client: { writes: [jsonWrite({ kind: 'record-usage', path: 'v1/records' })] } })
+    const entriesAfterMs = { 'record-usage': 400 * DAY_MS, 'storage-usage': 400 * DAY_MS }
+    await settled(billing.recordUsage({ meter: 'exports', quantity: 1 }, { operationId: 'job-1' }))
+
+    await advanceTime(41 * DAY_MS)
+
+    expect(await settled(prune(billing, { entriesAfterMs }))).toMatchObject({ operations: 1 })
+    expect(warn).not.toHaveBeenCalled()
   })
 
   test('still detects conflicts and replays declines after pruning', async () => {
