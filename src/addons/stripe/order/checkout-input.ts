@@ -134,7 +134,8 @@ export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, n
   assertRoom(stripe['metadata'], 'stripe.metadata')
   assertRoom(toFields(stripe[dataParam])['metadata'], `stripe.${dataParam}.metadata`)
 
-  const { returnUrl = defaultReturnUrl, lifetimeMs = MAX_SESSION_MS } = given
+  const { lifetimeMs = MAX_SESSION_MS } = given
+  const returnUrl = given.returnUrl ?? defaultReturnUrl
   mustBe(URL.canParse(returnUrl), 'returnUrl', 'an absolute URL')
   const isLifetime = typeof lifetimeMs === 'number' && lifetimeMs >= MIN_LIFETIME_MS && lifetimeMs <= MAX_SESSION_MS
   mustBe(isLifetime, 'lifetimeMs', 'between 30 minutes (1800000) and 24 hours (86400000), in milliseconds')
