@@ -16,6 +16,15 @@ test('lists each job once with its cost, in pages of any size, without scanning 
   expect(query.mock.calls.map(([text]) => text).join()).not.toContain('min(id)')
 })
 
+test('takes null as the cursor of the first page', async () => {
+  const { credits } = setUp()
+  await credits.grant('ada', 10, { operationId: 'pack' })
+
+  expect(await credits.history('ada', { before: null as never })).toMatchObject({ entries: [{ amount: 10 }] })
+  expect(await listActivity(credits, 'ada', { before: null as never })).toMatchObject({ rows: [{ amount: 10 }] })
+  expect(await listAccounts(credits, { after: null as never })).toMatchObject({ accounts: [{ account: 'ada' }] })
+})
+
 test('a job that is retried between two pages keeps its place', async () => {
   const { credits } = setUp()
   const job = { operationId: 'job', description: 'A cat' }
