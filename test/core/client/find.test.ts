@@ -23,6 +23,16 @@ test('find returns the outcome by operation ID or key, and undefined if there is
   expect(await billing.find({ key: 'other' })).toBeUndefined()
 })
 
+test('find takes null as a missing revision, but cancel does not', async () => {
+  const { billing } = setUp()
+  const ref = { kind: 'charge', ...order, revision: null as never }
+
+  await settled(billing.charge(coffee, order))
+
+  expect(await billing.find(ref)).toMatchObject({ status: 'succeeded' })
+  await expect(billing.cancel(ref)).rejects.toThrow('no such')
+})
+
 test('find throws and lists the meters if an operation ID is ambiguous', async () => {
   const { billing } = setUp()
 
