@@ -169,8 +169,11 @@ export function readOperation<P extends object>(
   const fields = Object.create(null) as Record<string, JsonValue>
   const read: { readonly then?: unknown; readonly toJSON?: unknown } = definition.readParams(params)
   const mayHaveFields = read === params || Object.keys(params).length > 0
-  if (typeof read.then === 'function' && mayHaveFields)
+  if (typeof read.then === 'function' && mayHaveFields) {
+    // A rejection would end the process. Other thenables are left alone, because `then` runs an ORM's query.
+    if (read instanceof Promise) read.catch(() => {})
     throwInvalid('params', 'would be sent as {}, because it is a promise. Await it, and do not make readParams async')
+  }
 
   for (const [name, value] of Object.entries(read)) {
     if (value !== undefined) fields[name] = readJson(value, name)
