@@ -1,5 +1,6 @@
 /** The stream of `hold.track`, which reports costs as it goes and ends the hold with it. */
 import { raceTimeout } from '../../core/async.ts'
+import { ignorePromise } from '../../core/util/ignore-promise.ts'
 import { retryDuringOutage } from './outage-retries.ts'
 
 /** What the stream needs of its hold. */
@@ -51,7 +52,7 @@ export function trackStream<Chunk>(
       // A cancel ends the pending read as if the stream were complete.
       if (isBrokenOff) return
       if (!next.done) {
-        report(getCost(next.value))
+        report(ignorePromise(getCost(next.value), 'getCost') ?? Number.NaN)
         return controller.enqueue(next.value)
       }
     } catch (error) {

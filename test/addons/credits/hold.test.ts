@@ -168,6 +168,15 @@ describe('track', () => {
     expect(await listEnds()).toEqual(['settle 92'])
   })
 
+  test('survives a getCost that rejects', async () => {
+    const { hold, errors, listEnds } = await setUp()
+    const getCost = () => Promise.reject(new Error('broken')) as never
+
+    expect(await readAll(hold.track(createSource([1], 'close').stream, getCost))).toEqual([1])
+    expect(errors).toMatchObject([{ field: 'cost' }])
+    expect(await listEnds()).toEqual(['settle 92'])
+  })
+
   test('does not fail the stream while the database is down, and settles when it is back', async () => {
     const { hold, database, errors, other, account } = await setUp()
     database.isDown = true
