@@ -48,7 +48,7 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
   })
 
   try {
-    waitUntil?.(ended)
+    Promise.resolve(waitUntil?.(ended)).catch((error: unknown) => callListener(onError, error))
   } catch (error) {
     callListener(onError, error)
   }

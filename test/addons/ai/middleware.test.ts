@@ -92,6 +92,13 @@ describe('a finished call', () => {
     expect(await readAll(stream)).toEqual(parts)
   })
 
+  test('survives a waitUntil that rejects', async () => {
+    const { bill, errors } = await setUp(undefined, { waitUntil: () => Promise.reject(new Error('broken')) as never })
+
+    expect(await streamText({ model: bill(streaming([...text, finish(130, 7)])), prompt }).text).toBe(ANSWER)
+    expect(errors).toEqual([new Error('broken')])
+  })
+
   test('survives a waitUntil that throws', async () => {
     const { bill, getSpent, errors } = await setUp(undefined, { waitUntil: fail })
     expect(await streamText({ model: bill(streaming([...text, finish(130, 7)])), prompt }).text).toBe(ANSWER)
