@@ -6,6 +6,7 @@ import type { WaitUntil } from '../../../core/client/options.ts'
 import { createWaitUntilError, isWorkerd, RequestIsolator } from '../../../core/client/request-isolator.ts'
 import { mustBe } from '../../../core/errors.ts'
 import type { JournalStore } from '../../../core/journal/store.ts'
+import { guardOnError } from '../../../core/util/logger.ts'
 import type { ReportError } from '../events.ts'
 import type { StripePaymentsOptions } from '../options.ts'
 import type { StartOptions, StripePayments } from '../payments.ts'
@@ -19,12 +20,15 @@ export function createForHost(
   create: (journal: JournalStore | undefined, keepAlive: WaitUntil) => StripePayments,
 ): StripePayments {
   mustBe(waitUntil === undefined || typeof waitUntil === 'function', 'waitUntil', 'a function')
-  // If `waitUntil` throws, only report the error: `resume()` finishes any work that the host stops.
+
+  const report = (error: unknown, options: { hasCaller: boolean }): void =>
+    guardOnError(onError, options)(createWaitUntilError(error), undefined)
+  // If `waitUntil` throws or rejects, only report the error: `resume()` finishes any work that the host stops.
   const keepAlive: WaitUntil = (work) => {
     try {
-      waitUntil?.(work)
+      Promise.resolve(waitUntil?.(work)).catch((error: unknown) => report(error, { hasCaller: false }))
     } catch (error) {
-      onError(createWaitUntilError(error), undefined)
+      report(error, { hasCaller: true })
     }
   }
   const root = create(journal, keepAlive)
