@@ -227,3 +227,30 @@ test('in any order, every call settles as documented, and no unstored or cancele
 
   await fc.assert(property, { numRuns: isFull ? shareOf(15_000) : 200 })
 })
+
+test.each([0, 5])('cancel() does not succeed before an earlier call reopens the write (%i ms)', async (journalMs) => {
+  const options = { background: true, tryAgain: true, reopen: true }
+  const step = {
+    operationId: 'first',
+    caller: 'script',
+    abort: 'never',
+    limitMs: undefined,
+    isDeclined: false,
+  } as const
+
+  await check({
+    kind: 'charge',
+    fault: 'none',
+    journalMs,
+    latencyMs: 0,
+    credentialsMs: 100,
+    maxBacklog: undefined,
+    hasStatusPath: true,
+    steps: [
+      { ...step, options, method: 'write', pause: 'awaited' },
+      { ...step, options, method: 'cancel', pause: 1000 },
+      { ...step, options, method: 'write', pause: 'none' },
+      { ...step, options, method: 'cancel', pause: 'awaited' },
+    ],
+  })
+})
