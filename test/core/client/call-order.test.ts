@@ -228,7 +228,7 @@ test('in any order, every call settles as documented, and no unstored or cancele
   await fc.assert(property, { numRuns: isFull ? shareOf(15_000) : 200 })
 })
 
-test.each([0, 5])('cancel() does not succeed before an earlier call reopens the write (%i ms)', async (journalMs) => {
+test.each([0, 5] as const)('an earlier call does not undo cancel(), on a journal of %i ms', async (journalMs) => {
   const options = { background: true, tryAgain: true, reopen: true }
   const step = {
     operationId: 'first',
