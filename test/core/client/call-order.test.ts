@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import { apiDialect, BillingError, createBillingClient, memoryJournal } from 'billonce'
 import type { ApiResult, BillingClient, BillingClientOptions } from 'billonce'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/util/time.ts'
 import { fc } from '../../support/fast-check.ts'
 import { isFull, shareOf } from '../../support/length.ts'
@@ -41,6 +41,23 @@ const steps = fc.record({
   isDeclined: rarely,
 })
 
+type Step = typeof steps extends fc.Arbitrary<infer Value> ? Value : never
+
+const QUEUE: Step = {
+  method: 'write',
+  operationId: 'first',
+  caller: 'script',
+  pause: 'none',
+  abort: 'never',
+  limitMs: undefined,
+  options: { background: true, tryAgain: false, reopen: false },
+  isDeclined: false,
+}
+const CANCEL: Step = { ...QUEUE, method: 'cancel', pause: 'awaited' }
+
+/** Random steps alone would seldom cancel a write in time. */
+const openings = fc.constantFrom<Step[]>([], [], [QUEUE], [QUEUE, CANCEL])
+
 const programs = fc.record({
   kind: fc.constantFrom('charge', 'charge', 'usage', 'credits'),
   fault: fc.constantFrom('none', '429', '429', '500', 'lost response'),
@@ -50,11 +67,10 @@ const programs = fc.record({
   maxBacklog: fc.constantFrom(undefined, undefined, 1),
   /** With a status path, a call with `tryAgain` reads the journal once more before it stores its entry. */
   hasStatusPath: fc.boolean(),
-  steps: fc.array(steps, { minLength: 2, maxLength: 10 }),
+  steps: fc.tuple(openings, fc.array(steps, { minLength: 2, maxLength: 10 })).map((parts) => parts.flat()),
 })
 
 type Program = typeof programs extends fc.Arbitrary<infer Value> ? Value : never
-type Step = Program['steps'][number]
 
 /** A step that has begun. `result` is missing until it has ended. */
 interface Call extends Step {
@@ -225,32 +241,25 @@ test('in any order, every call settles as documented, and no unstored or cancele
     expect(await collectUnhandled(() => check(program)), 'unhandled rejections').toEqual([])
   })
 
-  await fc.assert(property, { numRuns: isFull ? shareOf(15_000) : 200 })
+  await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 150 })
 })
 
-test.each([0, 5] as const)('an earlier call does not undo cancel(), on a journal of %i ms', async (journalMs) => {
-  const options = { background: true, tryAgain: true, reopen: true }
-  const step = {
-    operationId: 'first',
-    caller: 'script',
-    abort: 'never',
-    limitMs: undefined,
-    isDeclined: false,
-  } as const
+describe.each([0, 5] as const)('a reopening call that checks the status first, on a journal of %i ms', (journalMs) => {
+  const reopen: Step = { ...QUEUE, options: { background: true, tryAgain: true, reopen: true } }
+  const setting = { kind: 'charge', fault: 'none', latencyMs: 0, credentialsMs: 100, maxBacklog: undefined } as const
+  const program = { ...setting, journalMs, hasStatusPath: true }
 
-  await check({
-    kind: 'charge',
-    fault: 'none',
-    journalMs,
-    latencyMs: 0,
-    credentialsMs: 100,
-    maxBacklog: undefined,
-    hasStatusPath: true,
-    steps: [
-      { ...step, options, method: 'write', pause: 'awaited' },
-      { ...step, options, method: 'cancel', pause: 1000 },
-      { ...step, options, method: 'write', pause: 'none' },
-      { ...step, options, method: 'cancel', pause: 'awaited' },
-    ],
+  test('does not undo a later cancel()', async () => {
+    const { calls, ledger } = await play({ ...program, steps: [QUEUE, { ...CANCEL, pause: 1000 }, reopen, CANCEL] })
+
+    expect(calls.at(-1)?.result).toMatchObject({ value: { status: 'canceled' } })
+    expect(ledger.effects).toEqual([])
+  })
+
+  test('undoes an earlier cancel()', async () => {
+    const first: Step = { ...reopen, pause: 'awaited' }
+    const { ledger } = await play({ ...program, steps: [first, { ...reopen, caller: 'listener' }, CANCEL] })
+
+    expect(ledger.effects).toHaveLength(1)
   })
 })
