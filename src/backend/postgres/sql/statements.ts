@@ -371,7 +371,8 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
     deliverable: `SELECT id::text AS at, ${stored} FROM ${entries} e
       WHERE ${IS_DELIVERABLE} AND ${buildAfterCondition('$1', '$2')} ORDER BY place_id, id LIMIT $3`,
     count: `${countWhere(IS_DELIVERABLE)} UNION ALL ${countWhere(IS_WAITING)}`,
-    knowsSince: `SELECT greatest(max(value::float8))::text AS value FROM ${meta} WHERE name = 'born_at_ms' OR name = 'forgotten ' || $1::text`,
+    knowsSince: `SELECT i.kind_id AS for_id, max(value::float8)::text AS value FROM unnest($1::text[]) AS i(kind_id)
+      LEFT JOIN ${meta} ON name IN ('born_at_ms', 'forgotten ' || i.kind_id) GROUP BY i.kind_id`,
 
     // For each kind, reads two index ranges, ordered by settlement time:
     // entries that still have their request body, and entries that do not (`is_lean`).
