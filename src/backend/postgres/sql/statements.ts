@@ -420,18 +420,18 @@ export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOw
         min(greatest(planned_at_ms, held_until_ms)) FILTER (WHERE kind = ANY($2::text[]))::text AS next_at_ms,
         array_agg(DISTINCT held_by) FILTER (WHERE held_until_ms > ${NOW_MS} AND held_by <> $3) AS holders
       FROM ${entries} WHERE ${IS_DELIVERABLE} AND ${buildAfterCondition('$1', '0')}`,
-    // Finds the scopes that have a due entry. It jumps through the index from one endpoint and scope (`place_id`) to
-    // the next, and reads each only up to its first due entry. So a long backlog costs no more than a short one
+    // Finds the newest due entry of each scope. It jumps through the index from one endpoint and scope (`place_id`) to
+    // the next, and reads each only back to that entry. So a long backlog costs no more than a short one
     // (https://wiki.postgresql.org/wiki/Loose_indexscan).
     dueScopes: `WITH RECURSIVE places AS (
         (SELECT place_id AS place FROM ${entries} WHERE ${IS_DELIVERABLE} ORDER BY place_id, id LIMIT 1)
         UNION ALL
         SELECT (SELECT place_id FROM ${entries} WHERE ${IS_DELIVERABLE} AND place_id > place ORDER BY place_id, id LIMIT 1)
         FROM places WHERE place IS NOT NULL)
-      SELECT due.endpoint, due.scope FROM places CROSS JOIN LATERAL (
-        SELECT endpoint, scope FROM ${entries}
+      SELECT due.id::text AS id, due.endpoint, due.scope FROM places CROSS JOIN LATERAL (
+        SELECT id, endpoint, scope FROM ${entries}
         WHERE ${IS_DELIVERABLE} AND ${buildAfterCondition('place', '0')} AND kind = ANY($1::text[]) AND planned_at_ms <= ${NOW_MS}
-          AND (held_until_ms IS NULL OR held_until_ms <= ${NOW_MS}) ORDER BY place_id, id LIMIT 1) due`,
+          AND (held_until_ms IS NULL OR held_until_ms <= ${NOW_MS}) ORDER BY place_id DESC, id DESC LIMIT 1) due`,
   }
 }
 
