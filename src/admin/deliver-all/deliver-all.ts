@@ -89,7 +89,7 @@ async function logProgress(run: Run): Promise<void> {
 
 /** One query, even for thousands of tenants. */
 async function countWaiting({ journal, place }: Source): Promise<number> {
-  return (await journal.countOpen())
+  return (await journal.store.countOpen())
     .filter(({ endpoint, scope }) => endpoint === place.endpoint && scope === (place.scope ?? scope))
     .filter(({ state }) => state === 'pending' || state === 'sending')
     .reduce((sum, { count }) => sum + count, 0)
