@@ -92,5 +92,6 @@ export function applyToJson(value: object): unknown {
 export function assertPlainObject(value: object, path: string): void {
   const prototype = Object.getPrototypeOf(value) as object | null
   const isClassInstance = prototype !== null && Object.getPrototypeOf(prototype) !== null
-  if (isClassInstance) throwInvalid(path, `is a ${prototype.constructor.name}, not plain data; pass a string`)
+  if (isClassInstance)
+    throwInvalid(path, `is a ${prototype.constructor.name}, not plain data; pass a plain object or a string`)
 }
