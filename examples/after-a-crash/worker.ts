@@ -1,5 +1,6 @@
 /** Charges the order on its command line. It has no code for crashes, and does the same on every start. */
 import { apiDialect, createBillingClient } from 'billonce'
+import { deliverAll } from 'billonce/admin'
 
 const billing = createBillingClient({
   baseUrl: process.env['BILLING_URL'] ?? '',
@@ -30,7 +31,6 @@ const billing = createBillingClient({
 })
 
 // Continues what an earlier run has left open. A worker that keeps running calls start() instead.
-// A charge that has waited too long is not sent, so also check `npx billonce alerts`.
 await billing.resume()
 
 const orderId = process.argv[2]
@@ -40,4 +40,8 @@ if (orderId) {
   console.log(`worker  the call returns ${outcome.status}`)
 }
 
-await billing.close()
+try {
+  await deliverAll(billing) // waits through an outage, and throws if a charge is left
+} finally {
+  await billing.close()
+}
