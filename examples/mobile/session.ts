@@ -50,13 +50,14 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
   }
   setInterval(report, 3_600_000)
 
-  const switchAccount = async (account: Account | undefined): Promise<void> => {
+  const switchAccount = (account: Account | undefined): void => {
     if (account?.scope === current?.account.scope) return
     const previous = current?.billing
     unsubscribe()
     current = undefined
     // Requests in flight finish and are stored. No new one starts for the previous account.
-    await previous?.close()
+    // Do not wait for them: on a dead network, the sign-out would take 30 seconds.
+    previous?.close().catch(() => {})
     if (!account) return
 
     const billing = createBilling(account.scope, () => void refresh())
@@ -71,7 +72,7 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
   }
 
   const refresh = coalesce(async () => {
-    await switchAccount(await getSignedInAccount())
+    switchAccount(await getSignedInAccount())
     if (!current) return show(undefined)
 
     const { account, billing } = current
