@@ -41,7 +41,7 @@ export const payments = stripePayments({
     await tx.insert(subscriptions).values(row).onConflictDoUpdate({ target: subscriptions.id, set: row })
   },
 
-  async onFailed(_orderId, _code, _tx, subscriptionId) {
-    if (subscriptionId) await cancelSubscription(subscriptionId)
+  async onFailed(_orderId, code, _tx, subscriptionId) {
+    if (code === 'subscription-unpaid' && subscriptionId) await cancelSubscription(subscriptionId)
   },
 })
