@@ -92,6 +92,7 @@ export class QueryScheduler {
   #running = 0
   #timer: ReturnType<typeof setTimeout> | undefined
   #isScheduled = false
+  #isTurnOfBatched = false
 
   constructor(settings: SchedulerSettings) {
     this.#settings = settings
@@ -173,14 +174,22 @@ export class QueryScheduler {
 
   #takeBatch(): readonly Job[] {
     const nowMs = performance.now()
-    const first = this.#waiting.find((job) => job.notBeforeMs <= nowMs)
+    const isDue = (job: Job): boolean => job.notBeforeMs <= nowMs
+
+    // Each tenant's scan needs statements of its own, and in an outage a thousand of them can be waiting. A billing
+    // call's statements are batched, so give those every second turn.
+    const batched = this.#isTurnOfBatched
+      ? this.#waiting.find((job) => job.handler !== UNBATCHED && isDue(job))
+      : undefined
+    const first = batched ?? this.#waiting.find(isDue)
     if (!first) return []
+    this.#isTurnOfBatched = first.handler === UNBATCHED
 
     const group = new Set([first])
     const marks = new Set(first.marks)
     let size = first.size
     for (const job of first.isAlone ? [] : this.#waiting) {
-      if (job === first || job.handler.kind !== first.handler.kind || job.isAlone || job.notBeforeMs > nowMs) continue
+      if (job === first || job.handler.kind !== first.handler.kind || job.isAlone || !isDue(job)) continue
       if (group.size >= MAX_BATCH_SIZE || size + job.size > MAX_BATCH_CHARS) break
       if (job.marks.some((mark) => marks.has(mark))) continue
 
