@@ -5,11 +5,8 @@
  */
 import assert from 'node:assert/strict'
 import { execFile } from 'node:child_process'
-import { once } from 'node:events'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { createServer as createHttpServer } from 'node:http'
-import { connect, createServer } from 'node:net'
-import type { AddressInfo, Server, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
@@ -18,38 +15,13 @@ import { promisify } from 'node:util'
 import { nodeArguments } from '../test/support/node-program.ts'
 import { startPostgres } from '../test/support/postgres.ts'
 import type { JobOptions, JobResult } from './job-child.ts'
+import { listen, ROUND_TRIP_MS, startDelayProxy } from './network.ts'
 import { report } from './report.ts'
 import { sized } from './size.ts'
 
 const LARGE = Number(process.env['BENCH_ROWS'] ?? sized(100_000, 200))
 const SMALL = LARGE / 10
 const API_MS = 100
-const POSTGRES_ROUND_TRIP_MS = 20
-
-/** Returns the server's host and port. The server does not keep the process alive. */
-async function listen(server: Server): Promise<string> {
-  await once(server.listen(0, '127.0.0.1').unref(), 'listening')
-  return `127.0.0.1:${(server.address() as AddressInfo).port}`
-}
-
-/** Returns the URL of a proxy that makes the database seem distant. */
-async function startDelayProxy(targetUrl: string): Promise<string> {
-  const target = new URL(targetUrl)
-  const forward = (from: Socket, to: Socket): void => {
-    from.on('data', (bytes) => setTimeout(() => to.write(bytes), POSTGRES_ROUND_TRIP_MS / 2))
-    from.on('end', () => setTimeout(() => to.end(), POSTGRES_ROUND_TRIP_MS / 2))
-    from.on('error', () => to.destroy())
-  }
-  const proxy = createServer({ noDelay: true }, (client) => {
-    const server = connect({ host: target.hostname, port: Number(target.port || 5432), noDelay: true })
-    forward(client, server)
-    forward(server, client)
-  })
-
-  const url = new URL(target)
-  url.host = await listen(proxy)
-  return url.href
-}
 
 const folder = await mkdtemp(join(tmpdir(), 'billonce-job-'))
 const postgres = await startPostgres()
@@ -108,7 +80,7 @@ async function compareSizes(database: JobOptions['database']) {
 try {
   const results = await Promise.all([compareSizes('SQLite'), compareSizes('PostgreSQL')])
 
-  const title = `New rows, at an API that takes ${API_MS} ms. PostgreSQL is ${POSTGRES_ROUND_TRIP_MS} ms away`
+  const title = `New rows, at an API that takes ${API_MS} ms. PostgreSQL is ${ROUND_TRIP_MS} ms away`
   const head = ['', 'rows', 'loop, s', 'job, s', 'job / loop', "job's CPU, s"]
   report({
     name: 'job',

@@ -1,6 +1,6 @@
 /**
  * Compares a meter's `add()` with one usage record per event, on the SQLite journal. Nothing is sent, so only the
- * caller's cost is measured.
+ * caller's cost is measured. Then lets many counters begin a sum together, on distant databases.
  */
 import assert from 'node:assert/strict'
 import { mkdtempSync } from 'node:fs'
@@ -11,7 +11,10 @@ import { createBillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { meter } from 'billonce/meter'
 import { sqliteJournal } from 'billonce/stores/sqlite'
+import { startMongod } from '../test/support/mongodb.ts'
+import { startPostgres } from '../test/support/postgres.ts'
 import { measureLoad } from './journal-work.ts'
+import { measureBursts } from './meter-burst.ts'
 import { median, progress, quantile, report } from './report.ts'
 import { firstRound, roundsOr, sized } from './size.ts'
 
@@ -64,7 +67,11 @@ async function countedIn(journal: JournalStore): Promise<number> {
   return sum
 }
 
+const [postgres, mongo] = await Promise.all([startPostgres(), startMongod()])
+
 try {
+  const bursts = await measureBursts(postgres, mongo)
+
   for (let round = firstRound; round <= ROUNDS; round += 1) {
     for (const { subject, concurrency, rate, p50Ms, p99Ms, cpuUs } of rows) {
       progress(`round ${round} of ${ROUNDS}, ${concurrency} at a time: ${subject.name}`)
@@ -97,6 +104,7 @@ try {
           median(row.cpuUs),
         ]),
       },
+      bursts,
     ],
     details: rows.map(({ subject: { name }, ...figures }) => ({ name, ...figures })),
   })
@@ -105,5 +113,6 @@ try {
     await billing.close({ withinMs: 0 })
     await journal.close()
   }
+  await Promise.all([postgres.stop(), mongo.stop()])
   await rm(folder, { recursive: true, force: true })
 }

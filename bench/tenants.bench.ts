@@ -1,43 +1,37 @@
 /**
  * What 10,000 tenants cost on PostgreSQL, compared with one: idle queries, memory, and the first call after `start()`.
- * Every tenant has made one call, and the bench keeps all their clients.
+ * Every tenant has made one call, and the bench keeps all their clients. Then takes 100 and 1,000 tenants through an
+ * outage of their billing API.
  */
 import assert from 'node:assert/strict'
+import { execFile } from 'node:child_process'
+import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { setFlagsFromString } from 'node:v8'
-import { runInNewContext } from 'node:vm'
+import { promisify } from 'node:util'
 import { postgresJournal } from 'billonce/postgres'
 import { createTenants } from 'billonce/tenants'
 import pg from 'pg'
+import { nodeArguments } from '../test/support/node-program.ts'
 import { startPostgres } from '../test/support/postgres.ts'
-import { median, progress, ratios, report } from './report.ts'
+import { ROUND_TRIP_MS, startDelayProxy } from './network.ts'
+import { median, progress, quantile, ratios, report } from './report.ts'
+import { countQueries, measureHeapMb } from './resources.ts'
 import { roundsOr, sized } from './size.ts'
+import type { OutageOptions, OutageResult } from './tenants-child.ts'
+import { VERSIONS } from './versions.ts'
+import type { Version } from './versions.ts'
 
 const MANY = sized(10_000, 50)
 /** Covers the journal's poll, which runs every second, and one count of the open entries, which runs every 30 s. */
 const IDLE_MS = sized(31_500, 200)
 const ROUNDS = roundsOr(51)
 const CALLS_AT_A_TIME = 50
-
-setFlagsFromString('--expose-gc')
-const collectGarbage = runInNewContext('gc') as () => void
-
-async function measureHeapMb(): Promise<number> {
-  // Finalizers run in a later task than the collection, and free more.
-  for (let round = 0; round < 3; round += 1) {
-    await sleep(50)
-    collectGarbage()
-  }
-  return process.memoryUsage().heapUsed / 1e6
-}
+const IN_OUTAGE = sized(1000, 10)
+const OUTAGE_MS = sized(300_000, 500)
 
 const server = await startPostgres()
 const pool = new pg.Pool({ connectionString: server.url, idleTimeoutMillis: 0 })
-let queries = 0
-pool.on('connect', (client) => {
-  const query = client.query.bind(client) as (...args: unknown[]) => unknown
-  Object.assign(client, { query: (...args: unknown[]) => ((queries += 1), query(...args)) })
-})
+const getQueries = countQueries(pool)
 
 async function measure(count: number, schema: string, idleMs: number) {
   progress(`${count} tenants`)
@@ -59,9 +53,9 @@ async function measure(count: number, schema: string, idleMs: number) {
   for (let first = 0; first < count; first += CALLS_AT_A_TIME)
     await Promise.all(clients.slice(first, first + CALLS_AT_A_TIME).map((_, offset) => debit(first + offset, 'first')))
   await sleep(sized(2000, 0))
-  const queriesBefore = queries
+  const queriesBefore = getQueries()
   await sleep(idleMs)
-  const idleQueries = ((queries - queriesBefore) / idleMs) * 1000
+  const idleQueries = ((getQueries() - queriesBefore) / idleMs) * 1000
   const heapMb = await measureHeapMb()
   stopDelivery()
 
@@ -87,12 +81,43 @@ async function measure(count: number, schema: string, idleMs: number) {
   }
 }
 
+async function runOutage(version: Version, count: number): Promise<OutageResult> {
+  const options: OutageOptions = { version, count, outageMs: OUTAGE_MS, url: await startDelayProxy(server.url) }
+  const child = [join(import.meta.dirname, 'tenants-child.ts'), JSON.stringify(options)]
+  const { stdout } = await promisify(execFile)(process.execPath, [...nodeArguments, ...child])
+  return JSON.parse(stdout) as OutageResult
+}
+
+/** The processes mostly wait for the database, so they run at once. */
+async function compareOutages(version: Version) {
+  const [few, many] = await Promise.all([runOutage(version, IN_OUTAGE / 10), runOutage(version, IN_OUTAGE)])
+  return {
+    rows: [few, many].map((result) => [
+      version,
+      result.count,
+      result.queriesPerSecond,
+      result.heapMb,
+      median(result.callMs),
+      quantile(result.callMs, 1),
+      result.failedCalls,
+      result.recoverySeconds,
+    ]),
+    growth: {
+      name: `${version}: queries for ten times the tenants`,
+      measured: many.queriesPerSecond / few.queriesPerSecond,
+    },
+  }
+}
+
 try {
   await (await measure(sized(1000, 1), 'warm_up', 1)).close()
   const one = await measure(1, 'one', IDLE_MS)
   const many = await measure(MANY, 'many', IDLE_MS)
   for (let round = 0; round < ROUNDS; round += 1) for (const worker of [one, many]) await worker.measureFirstCall(round)
   for (const worker of [one, many]) await worker.close()
+
+  progress('the outage')
+  const outages = await Promise.all(VERSIONS.map(compareOutages))
   progress()
   report({
     name: 'tenants',
@@ -107,8 +132,14 @@ try {
           median(firstCallMs),
         ]),
       },
+      {
+        title: `${OUTAGE_MS / 1000} s of 503, with PostgreSQL ${ROUND_TRIP_MS} ms away`,
+        head: ['', 'tenants', 'queries/s', 'heap, MB', 'new call, ms', 'slowest', 'calls that threw', 'recovery, s'],
+        rows: outages.flatMap(({ rows }) => rows),
+      },
     ],
     summary: [
+      ...outages.map(({ growth }) => growth),
       { name: 'idle queries, to one tenant', measured: many.idleQueries / one.idleQueries },
       { name: 'more memory than one tenant, MB', measured: many.heapMb - one.heapMb },
       {
