@@ -14,6 +14,8 @@ virtualTime()
 const PAGE = 'docs/guides/worker/backend.md'
 const BLOCKS = ['postgresJournal(', 'billing.charge(', 'new Worker(', 'SIGTERM', 'checkCharges']
 const ORDER = { id: 'order-991', amount: 5000, currency: 'usd', paymentMethod: 'pm_1' }
+const SECOND_CARD = { ...ORDER, paymentMethod: 'pm_2', tryAgain: true }
+const DECLINED_CARD = { ...ORDER, paymentMethod: 'pm_declined' }
 const ERROR = { body: { error: { code: 'no' } } }
 
 type Processor = (job: { data: object }) => Promise<void>
@@ -147,10 +149,64 @@ test('asks for another card after a decline, without an alert, and charges only 
   expect(askForAnotherCard).toHaveBeenCalledExactlyOnceWith(ORDER.id)
   expect(await backend.check()).toBe('passed')
 
-  for (const _ of [1, 2]) await backend.runJob({ ...ORDER, paymentMethod: 'pm_2', tryAgain: true })
+  for (const _ of [1, 2]) await backend.runJob(SECOND_CARD)
   expect(api.ledger.requests).toHaveLength(2)
   expect(api.ledger.effects).toMatchObject([{ params: { paymentMethod: 'pm_2' } }])
   expect(shipOrder).toHaveBeenCalledExactlyOnceWith(ORDER.id)
+})
+
+test.for([
+  ['paid', 'pm_2'],
+  ['declined', 'pm_expired'],
+  ['open', 'pm_requires_action'],
+])("ends a rerun of the first card's job while the second card is %s", async ([, paymentMethod]) => {
+  const { api, start } = setUp()
+  const backend = await start()
+
+  for (const job of [DECLINED_CARD, { ...SECOND_CARD, paymentMethod }, DECLINED_CARD]) await backend.runJob(job)
+  await advanceTime(3 * HOUR_MS)
+
+  expect(api.ledger.requests).toHaveLength(2)
+  expect(await backend.check()).toBe('passed')
+})
+
+// With `volatileFields: ['paymentMethod']`, this job would succeed without sending its card.
+test('reports a second card that was queued without tryAgain', async () => {
+  const { api, start } = setUp()
+  const backend = await start()
+
+  for (const job of [DECLINED_CARD, ORDER]) await backend.runJob(job)
+  await advanceTime(3 * HOUR_MS)
+
+  expect(api.ledger.requests).toHaveLength(1)
+  expect(await backend.check()).toBe('Error: 0 billing alerts, 1 failed jobs')
+})
+
+test("asks for a card again if the second card was queued before the first card's decline", async () => {
+  const { api, askForAnotherCard, start } = setUp()
+  api.faults.add(status(502))
+  const backend = await start()
+
+  for (const job of [DECLINED_CARD, SECOND_CARD]) await backend.runJob(job)
+  api.faults.clear()
+  await advanceTime(HOUR_MS)
+
+  expect(api.ledger.effects).toHaveLength(0)
+  expect(askForAnotherCard).toHaveBeenCalledExactlyOnceWith(ORDER.id)
+})
+
+test.for([
+  ['paid', 1, 'pm_3'],
+  ['open', 1, 'pm_requires_action'],
+  ['declined', 2, 'pm_insufficient_funds'],
+] as const)('with a third card %s, two runs of the second job send %i request(s)', async ([, count, paymentMethod]) => {
+  const { api, start } = setUp()
+  const backend = await start()
+  const second = { ...SECOND_CARD, paymentMethod: 'pm_expired' }
+
+  for (const job of [DECLINED_CARD, second, { ...second, paymentMethod }, second]) await backend.runJob(job)
+
+  expect(api.ledger.requests.filter(({ body }) => body.includes('pm_expired'))).toHaveLength(count)
 })
 
 test('reports a 400 as a possible payment, and sends no other card', async () => {
@@ -159,7 +215,7 @@ test('reports a 400 as a possible payment, and sends no other card', async () =>
   const backend = await start()
 
   await backend.runJob(ORDER)
-  await backend.runJob({ ...ORDER, paymentMethod: 'pm_2', tryAgain: true })
+  await backend.runJob(SECOND_CARD)
 
   expect(api.ledger.requests).toHaveLength(1)
   expect(askForAnotherCard).not.toHaveBeenCalled()
