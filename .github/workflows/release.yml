@@ -25,6 +25,8 @@ jobs:
           package-manager-cache: false
       # ./dev installs mongod with it. A service container would not do, because tests kill the server.
       - uses: mamba-org/setup-micromamba@v2
+      # --long needs it, and ./dev uses apt only as root on Debian.
+      - run: sudo apt-get update && sudo apt-get install -y --no-install-recommends redis-server
       - run: test "v$(node -p 'require("./package.json").version')" = "$GITHUB_REF_NAME"
       - run: ./dev check
       - run: ./dev test --full --long
