@@ -2,6 +2,7 @@
 import pRetry, { AbortError } from 'p-retry'
 import { JournalUnavailableError, mustBe } from '../../core/errors.ts'
 import type { JournalFault } from '../../core/errors.ts'
+import { shareRead } from './share-read.ts'
 
 const NAME = 'billonce_journal'
 
@@ -119,6 +120,7 @@ export interface WriteResult {
 
 export class Collection {
   readonly #getDatabase: () => DriverDatabase | undefined
+  readonly #detectTopology = shareRead(detectTopology)
   #topology: Topology | undefined
 
   /** @throws {InvalidInputError} the argument is neither a connection of Mongoose nor a database of the driver */
@@ -184,7 +186,7 @@ export class Collection {
   async #chooseWriteOptions(collection: DriverCollection): Promise<object> {
     // The age is negative if the clock was set back.
     if (!this.#topology || Math.abs(Date.now() - this.#topology.checkedAtMs) >= MAX_TOPOLOGY_AGE_MS)
-      this.#topology = await detectTopology(collection)
+      this.#topology = await this.#detectTopology(collection)
 
     return { ...BSON_OPTIONS, writeConcern: this.#topology.isStandalone ? STANDALONE_CONCERN : MAJORITY_CONCERN }
   }

@@ -4,6 +4,7 @@ import { assertReadableFormat } from '../../core/journal/remote.ts'
 import { SEE_REPAIR } from './collection.ts'
 import type { Collection } from './collection.ts'
 import type { OperationDocument } from './documents.ts'
+import { shareRead } from './share-read.ts'
 
 /** The format of the collection and its documents. */
 const FORMAT = 1
@@ -29,6 +30,7 @@ export interface OpenCollection {
   readonly collection: Collection
   /** Tells this journal from one that has replaced it. */
   readonly bornAtMs: number
+  readonly readHeader: () => Promise<Header | undefined>
 }
 
 /** Checks the format, and creates what is missing. A complete journal is only read. */
@@ -49,7 +51,7 @@ export async function openCollection(collection: Collection): Promise<OpenCollec
     header = await readHeader(collection)
   }
   if (header?.format !== FORMAT || !Number.isFinite(header.bornAtMs)) throwForeign('has no readable header')
-  return { collection, bornAtMs: header.bornAtMs }
+  return { collection, bornAtMs: header.bornAtMs, readHeader: shareRead(() => readHeader(collection)) }
 }
 
 /** Returns the operations that match any condition. It fetches the header too, because a dropped collection looks empty. */
@@ -65,11 +67,11 @@ export async function findOperations(
 }
 
 export async function assertIntact(open: OpenCollection): Promise<void> {
-  assertSameJournal(open, await readHeader(open.collection))
+  assertSameJournal(open, await open.readHeader())
 }
 
 export async function readKnownSinceMs(open: OpenCollection, kind: string): Promise<number> {
-  const header = await readHeader(open.collection)
+  const header = await open.readHeader()
   assertSameJournal(open, header)
   return Math.max(open.bornAtMs, header?.removed?.[toFieldName(kind)] ?? 0)
 }
