@@ -1,7 +1,5 @@
-/** Part of meter.bench.ts: many counters begin a sum in the same tick, on a distant database. */
+/** Part of meter.bench.ts: many counters begin a sum in the same tick, in a new journal on a distant database. */
 import assert from 'node:assert/strict'
-import { createBillingClient } from 'billonce'
-import { deliverAll } from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { createFakeApi } from 'billonce/testing'
 import mongoose from 'mongoose'
@@ -41,9 +39,8 @@ async function openMongo({ mongoJournal }: Library, server: MongoServer): Promis
 
 async function measureBurst(library: Library, { journal, getQueries, close }: Database): Promise<Cell[]> {
   const { fetch, ledger } = createFakeApi()
-  const options = { baseUrl: 'https://billing.test', scope: 'bench', journal, fetch }
+  const options = { baseUrl: 'https://billing.test', scope: 'bench', journal, fetch, concurrency: 100 }
   const billing = library.createBillingClient(options)
-  await journal.countOpen()
 
   const heapBeforeMb = await measureHeapMb()
   const customers = Array.from({ length: COUNTERS }, (_, number) => `cus_${number}`)
@@ -53,11 +50,9 @@ async function measureBurst(library: Library, { journal, getQueries, close }: Da
   const results = await Promise.allSettled(counters.map((counter) => counter.add()))
   const [tookMs, queries] = [performance.now() - beganAtMs, getQueries() - queriesBefore]
   const heapMb = (await measureHeapMb()) - heapBeforeMb
-  await billing.close()
 
-  const sender = createBillingClient({ ...options, concurrency: 100 })
-  await deliverAll(sender)
-  await sender.close()
+  await library.deliverAll(billing)
+  await billing.close()
   await journal.close()
   await close()
 

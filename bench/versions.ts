@@ -1,5 +1,6 @@
 /** Loads the current sources or the previous release, for benchmarks that compare the two. */
 import type * as core from 'billonce'
+import type * as admin from 'billonce/admin'
 import type * as meters from 'billonce/meter'
 import type * as postgres from 'billonce/postgres'
 import type * as mongodb from 'billonce/stores/mongodb'
@@ -9,11 +10,18 @@ import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../test/support/rele
 import type { Release } from '../test/support/releases.ts'
 
 export type Version = Release | 'current'
-export type Library = typeof core & typeof meters & typeof postgres & typeof mongodb & typeof tenants
+export type Library = typeof core & typeof admin & typeof meters & typeof postgres & typeof mongodb & typeof tenants
 
 export const VERSIONS: readonly Version[] = hasReleases() ? ['current', PREVIOUS_RELEASE] : ['current']
 
-const MODULES = ['billonce', 'billonce/meter', 'billonce/postgres', 'billonce/stores/mongodb', 'billonce/tenants']
+const MODULES = [
+  'billonce',
+  'billonce/admin',
+  'billonce/meter',
+  'billonce/postgres',
+  'billonce/stores/mongodb',
+  'billonce/tenants',
+]
 
 export function loadVersion(version: Version): Promise<Library> {
   return version === 'current' ? loadBundled(...MODULES) : loadRelease(version, ...MODULES)
