@@ -232,3 +232,17 @@ test('gives the customer the link for 3-D Secure', async () => {
 
   expect(askToConfirm).toHaveBeenCalledExactlyOnceWith(ORDER.id, url)
 })
+
+test('reports a 3-D Secure that the bank asks for after the job has ended', async () => {
+  const { api, askToConfirm, start } = setUp()
+  api.faults.add(status(502))
+  const backend = await start()
+
+  await backend.runJob({ ...ORDER, paymentMethod: 'pm_requires_action' })
+  api.faults.clear()
+  await advanceTime(HOUR_MS)
+
+  expect(api.ledger.requests.at(-1)?.did).toBe('executed')
+  expect(askToConfirm).not.toHaveBeenCalled()
+  expect(await backend.check()).toBe('Error: 1 billing alerts, 0 failed jobs')
+})
