@@ -39,20 +39,19 @@ test('emits each step of a charge with a lost response, in order', async () => {
 
 test('emits a state change only after it is stored', async () => {
   const world = setUp()
-  const told: string[] = []
+  const steps: string[] = []
   const journal = interceptJournal(world.journal, async (call, run) => {
-    const before = told.length
     const result = await run()
-    if (call.method === 'insert' || call.method === 'replace') expect(told.length).toBe(before)
+    if (call.method === 'insert' || call.method === 'replace') steps.push(call.method)
     return result
   })
   const billing = world.anotherClient({ journal })
   billing.subscribe((event) => {
-    if (event.type === 'state') told.push(event.to)
+    if (event.type === 'state') steps.push(event.to)
   })
 
   await settled(billing.charge(coffee, order))
-  expect(told).toEqual(['sending', 'succeeded'])
+  expect(steps).toEqual(['insert', 'sending', 'replace', 'succeeded'])
 })
 
 test('a throwing listener affects neither the call nor other listeners', async () => {
