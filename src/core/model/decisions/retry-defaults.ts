@@ -1,4 +1,4 @@
-/** The default timing of retries. The client and a checkout page's own retry loop (browser/checkout/order-client.ts) share it. */
+/** The default timing of retries. The client and a checkout page's own retry loop (browser/checkout/try-delivery.ts) share it. */
 
 export const DEFAULT_ATTEMPT_TIMEOUT_MS = 30_000
 export const DEFAULT_DEADLINE_MS = 60_000
