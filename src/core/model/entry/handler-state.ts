@@ -33,11 +33,12 @@ export function isUnhandled(entry: JournalEntry): boolean {
 }
 
 /**
- * Returns the handler state with which the next version of an entry has to be stored, or `undefined` if that version is
- * right as it is. An entry that is final already gets no handler state, so that adding a handler replays no history.
+ * Decides whether a change of an entry also creates or resets its handler state. An entry that settled before the
+ * application had a handler gets none. Otherwise a newly added `onSettled` would run for old payments.
  *
  * @param before the stored version, or `undefined` for a new entry
  * @param isWanted this client has a handler for the kind, or an earlier revision has a handler state
+ * @returns the handler state to store with `next`, or `undefined` to store `next` unchanged
  */
 export function decideNextHandlerState(
   before: JournalEntry | undefined,
