@@ -324,10 +324,9 @@ describe('lossless JSON parsing', () => {
 
 describe('fingerprints', () => {
   const fields = { amount: 5000, currency: 'usd', metadata: { b: [1, 2], a: null }, customer: 'cus_é' }
-  const asked = ['amount', 'currency', 'metadata', 'customer']
 
   test('match the digests that released versions stored', () => {
-    expect(createFingerprint(fields, asked)).toEqual(FROZEN)
+    expect(createFingerprint(fields)).toEqual(FROZEN)
   })
 
   test('are v5 UUIDs of the canonical JSON', () => {
@@ -338,18 +337,11 @@ describe('fingerprints', () => {
     digest[6] = (digest[6]! & 0x0f) | 0x50
     digest[8] = (digest[8]! & 0x3f) | 0x80
 
-    expect(createFingerprint(fields, asked)['metadata']?.replaceAll('-', '')).toBe(
-      digest.subarray(0, 16).toString('hex'),
-    )
-  })
-
-  test('cover only the fields that the caller passed', () => {
-    expect(Object.keys(createFingerprint(fields, ['amount', 'absent']))).toEqual(['amount'])
-    expect(createFingerprint({ ...fields, capture: true }, asked)).toEqual(createFingerprint(fields, asked))
+    expect(createFingerprint(fields)['metadata']?.replaceAll('-', '')).toBe(digest.subarray(0, 16).toString('hex'))
   })
 
   test('do not reveal the values', () => {
-    expect(Object.values(createFingerprint(fields, asked)).join()).not.toMatch(/usd|5000|cus/)
+    expect(Object.values(createFingerprint(fields)).join()).not.toMatch(/usd|5000|cus/)
   })
 
   test.each<[string, object, object, readonly string[], readonly string[]]>([

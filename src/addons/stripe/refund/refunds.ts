@@ -235,7 +235,7 @@ function createRefundName({ scope, operationId }: OperationName, kind: string, i
  */
 function resolveAccount(paid: Revision, given: string | undefined): string | undefined {
   const account = given ?? paid.account
-  const digest = account === undefined ? undefined : createFingerprint({ account }, ['account'])['account']
+  const digest = account === undefined ? undefined : createFingerprint({ account })['account']
   const rule = 'the connected account that was paid; a pruned order needs it'
   mustBe(digest === paid.entry.fingerprint['account'], 'account', rule)
   return account

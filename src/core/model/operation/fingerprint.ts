@@ -25,9 +25,11 @@ function getDigest(text: string): string {
   return digest
 }
 
-/** Digests the given fields and skips absent ones. `Object.fromEntries` allows any field name, even `__proto__`. */
-export function createFingerprint(fields: JsonObject, asked: readonly string[]): Fingerprint {
-  const present = asked.filter((name) => fields[name] !== undefined).sort()
+/** Digests each field that is not `undefined`. `Object.fromEntries` allows any field name, even `__proto__`. */
+export function createFingerprint(fields: JsonObject): Fingerprint {
+  const present = Object.keys(fields)
+    .filter((name) => fields[name] !== undefined)
+    .sort()
   return Object.fromEntries(present.map((name) => [name, getDigest(toCanonicalJson(fields[name] ?? null))]))
 }
 

@@ -207,7 +207,7 @@ export function readOperation<P extends object>(
     subject: subject === undefined ? null : readName(fields[subject], subject),
     fields,
     asked,
-    fingerprint: createFingerprint(asked, Object.keys(asked)),
+    fingerprint: createFingerprint(asked),
     occurredAtMs: occurredAt === undefined ? undefined : readTimeMs(occurredAt, eventTime ?? '', nowMs),
   }
 }
