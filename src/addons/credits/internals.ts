@@ -2,12 +2,8 @@
 import type { PostgresClient, PostgresPool } from '../../backend/postgres/connection/pool.ts'
 import type { Ledger } from './ledger.ts'
 import type { GrantResult, RefundResult, RevokeResult } from './results.ts'
+import type { Described } from './rules.ts'
 import type { Grant, Operation } from './state.ts'
-
-interface Described {
-  readonly operationId: string
-  readonly description?: string | undefined
-}
 
 /** The ledger in one open transaction. The calls validate and throw like those of `Credits`. */
 export interface TransactionLedger {

@@ -13,7 +13,7 @@ import type {
 import { Draft, findFirstHoldId, hasExpired, splitLots, sumLots, toDebitKey, toGrantKey } from './state.ts'
 import type { Account, Lot, Operation, State, StoredHold } from './state.ts'
 
-interface Described {
+export interface Described {
   readonly operationId: string
   readonly description?: string | undefined
 }

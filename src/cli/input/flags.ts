@@ -92,7 +92,7 @@ export function parseIntegerArg(text: string): number {
   return Number(text)
 }
 
-export function parseRevisionArg(text: string): number {
+function parseRevisionArg(text: string): number {
   const revision = parseIntegerArg(text)
   if (revision < 1) throw new InvalidArgumentError('Revisions start at 1.')
   return revision

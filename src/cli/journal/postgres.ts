@@ -33,11 +33,11 @@ export interface OpenPool {
 /** Creates a pool for a URL, without connecting yet. */
 export async function openPool(url: string, waitMs: number, sourceHint: string): Promise<OpenPool> {
   const { Client, Pool } = await loadDriver()
-  const { config, label, isSafe } = parseDatabaseUrl(url, (text) => new Client({ connectionString: text }), sourceHint)
+  const { label, isSafe } = parseDatabaseUrl(url, (text) => new Client({ connectionString: text }), sourceHint)
   // At least 1 ms, because pg treats 0 as no timeout.
   const timeoutMs = Math.min(Math.max(waitMs, 1), MAX_TIMEOUT_MS)
   const pool = new Pool({
-    connectionString: config,
+    connectionString: url,
     // Later than the journal's own timeout. pg's error has no code, and would be reported as an unreachable database.
     connectionTimeoutMillis: Math.min(timeoutMs + CONNECT_MARGIN_MS, MAX_TIMEOUT_MS),
     // The statements of move-tables have no time limit, so only this notices a server that has vanished.
@@ -165,7 +165,6 @@ async function loadDriver(): Promise<Driver> {
 }
 
 interface DatabaseUrl {
-  readonly config: string
   /** The name of the database in messages. */
   readonly label: string
   /** Whether a string is safe to print, because it contains neither the user nor the password. */
@@ -205,7 +204,6 @@ function parseDatabaseUrl(url: string, parse: (text: string) => ParsedConnection
   const secrets = [user, password].filter((secret): secret is string => typeof secret === 'string' && secret !== '')
   const place = host.startsWith('/') ? host : `${host}:${port}`
   return {
-    config: url,
     label: `${database ? `the database ${database}` : 'the database'} at ${place}`,
     isSafe: (text) => !secrets.some((secret) => text.includes(secret)),
   }

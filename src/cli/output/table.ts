@@ -112,7 +112,7 @@ function truncateToWidth(text: string, width: number): string {
 /** Formats `label  value` lines with the values aligned. */
 export function formatFields(
   fields: readonly (readonly [label: string, value: string])[],
-  paintLabel: (text: string) => string = (text) => text,
+  paintLabel: (text: string) => string,
 ): string {
   const widest = fields.reduce((max, [label]) => Math.max(max, label.length), 0)
   return fields.map(([label, value]) => `${paintLabel(label.padEnd(widest))}  ${value}`).join('\n')

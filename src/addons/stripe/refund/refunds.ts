@@ -17,8 +17,8 @@ import { createEntry, getAccount, INTENTS_PATH, REFUNDS_ENDPOINT } from '../entr
 import { encodeForm } from '../api/form.ts'
 import { parseIntent } from '../api/intent.ts'
 import type { Orders } from '../order/orders.ts'
-import { findPaid } from '../order/state.ts'
-import type { Revision } from '../order/state.ts'
+import { findPaid, listPaid } from '../order/state.ts'
+import type { PaidRevision, Revision } from '../order/state.ts'
 import { repeatUntilClear } from '../polling.ts'
 import { openEndpoint } from '../records.ts'
 import type { RefundAnswer } from './answer.ts'
@@ -38,8 +38,6 @@ const MAX_REQUEST_MS = 10 * MINUTE_MS
  * `unclear`: Stripe gave no clear response. `callback-due`: the state is stored, but its callback has not succeeded.
  */
 export type WebhookResult = 'done' | 'unclear' | 'callback-due'
-
-type Paid = NonNullable<ReturnType<typeof findPaid>>
 
 export class Refunds {
   readonly context: RefundContext
@@ -75,7 +73,7 @@ export class Refunds {
     })
     if (order.answer?.status === 'checking') return { status: 'checking' }
 
-    const payments = order.revisions.flatMap((revision) => findPaid([revision]) ?? [])
+    const payments = listPaid(order.revisions)
     // If the order was paid twice, `find` returns the earliest payment that is not fully refunded.
     const currentId = order.answer?.status === 'paid' ? order.answer.payment.id : undefined
     const current = payments.find(({ payment }) => payment.id === currentId) ?? findPaid(order.revisions)
@@ -155,10 +153,10 @@ export class Refunds {
    * another payment is now the order's, and it must not be made again there.
    */
   async #findRefunded(
-    payments: readonly Paid[],
+    payments: readonly PaidRevision[],
     name: OperationName,
     givenAccount: string | undefined,
-  ): Promise<Paid | 'unclear' | undefined> {
+  ): Promise<PaidRevision | 'unclear' | undefined> {
     const { stripe, onError } = this.context
     for (const paid of payments) {
       const query = { payment_intent: paid.payment.id }

@@ -3,7 +3,7 @@
  * caches a procedure's plans (manual, PL/pgSQL, "Plan Caching"). Unlike prepared statements, this works behind a
  * pooler. They are only an optimization: without them, the journal and the ledger send the plain statements.
  */
-import { writeLog } from '../../../core/util/logger.ts'
+import { warnOnce } from '../../../core/util/warn-once.ts'
 import type { Query, ResultRow } from '../connection/pool.ts'
 import { buildTablesDdl, qualifyName } from './schema.ts'
 import type { Migration, TableNames } from './schema.ts'
@@ -129,15 +129,10 @@ export async function findProcedureCalls(
   return calls
 }
 
-/** Serverless code often creates a journal or a ledger for each request. */
-const givenWarnings = new Set<string>()
-
 /** Warns once in a process, because the user would otherwise find out only when a backup is needed. */
 export function warnIfUnrestorable(names: readonly string[], migration: string): void {
-  const warning = `billonce: A pg_dump of this database cannot be restored without errors, because the search_path of ${names.join(' and ')} is empty. As the tables' owner, run ${migration} again. Then take a new backup.`
-  if (names.length === 0 || givenWarnings.has(warning)) return
-  givenWarnings.add(warning)
-  writeLog('warn', warning)
+  const warning = `A pg_dump of this database cannot be restored without errors, because the search_path of ${names.join(' and ')} is empty. As the tables' owner, run ${migration} again. Then take a new backup.`
+  if (names.length > 0) warnOnce(warning)
 }
 
 /**

@@ -53,34 +53,8 @@ export function formatAmount(amount: number, currency: string, locale: string | 
 export function backend(): Dialect {
   const lookUp = createLookUp({ path: () => 'charges', misses: 1, delayMs: 0 }, {})
   return {
-    ...createBackendDialect(),
-    lookUp: {
-      ...lookUp,
-      path: ({ operationId }) => toStatusPath(operationId),
-      read(reply, asked) {
-        const { key, operationId } = asked
-        if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
-
-        const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
-        // Check that the response is about our request. `stripePayments` returns `payment` and the order's `id` for a
-        // paid order, and echoes our key in `try` for an unpaid one. Other backends send neither `payment` nor `try`,
-        // and use their own IDs, so their responses are not checked.
-        const isOurs = echoedTry === undefined ? !payment || id === operationId : echoedTry === key
-        if (isOurs) return lookUp.read(reply, asked)
-
-        // The response is about another order, or it is a stale "not paid" from a cache. Retry with a URL that is
-        // unique to this key.
-        const askAt = `${QUERY_PATH}${encodeURIComponent(operationId)}&try=${encodeURIComponent(key)}`
-        return { found: 'unclear', askAt }
-      },
-    },
-  }
-}
-
-/** The `backend()` dialect without `lookUp`. backend-try.ts stores entries of this dialect too. */
-function createBackendDialect(): Dialect {
-  return {
     ...DEFAULT_DIALECT,
+    // backend-try.ts stores entries of this dialect too.
     name: 'backend',
     checkedOn: '2026-12-17',
     takesByName: true,
@@ -102,6 +76,26 @@ function createBackendDialect(): Dialect {
         `charge, because backend() supports nothing else. Use another client for ${kind}`,
       )
       return { ...encodeJson({ ...fields, operationId }), path: 'charges' }
+    },
+    lookUp: {
+      ...lookUp,
+      path: ({ operationId }) => toStatusPath(operationId),
+      read(reply, asked) {
+        const { key, operationId } = asked
+        if (reply.status !== 200 || operationId === undefined) return lookUp.read(reply, asked)
+
+        const { id, payment, try: echoedTry } = readJsonBody(reply) ?? {}
+        // Check that the response is about our request. `stripePayments` returns `payment` and the order's `id` for a
+        // paid order, and echoes our key in `try` for an unpaid one. Other backends send neither `payment` nor `try`,
+        // and use their own IDs, so their responses are not checked.
+        const isOurs = echoedTry === undefined ? !payment || id === operationId : echoedTry === key
+        if (isOurs) return lookUp.read(reply, asked)
+
+        // The response is about another order, or it is a stale "not paid" from a cache. Retry with a URL that is
+        // unique to this key.
+        const askAt = `${QUERY_PATH}${encodeURIComponent(operationId)}&try=${encodeURIComponent(key)}`
+        return { found: 'unclear', askAt }
+      },
     },
   }
 }
