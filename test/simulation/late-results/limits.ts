@@ -1,5 +1,5 @@
 /**
- * The faults that we accept, each with the histories to which it is confined. docs/production/evidence.md says what a
+ * The faults that we accept, each with the histories to which it is confined. docs/reference/limits.md says what a
  * user can do.
  */
 import { getQuietAtMs } from '../../../src/core/model/entry/entry.ts'
