@@ -43,12 +43,12 @@ export async function simulateEvidence(
   const claim = (await journal.isHolderGone(entry)) ? null : entry.claim
   const judgement = judgeEvidence({ ...entry, claim }, evidence, rules, nowMs)
 
-  if ('refuse' in judgement) {
-    const { refuse: reason, retryAfterMs } = judgement
+  if ('refusal' in judgement) {
+    const { refusal: reason, retryAfterMs } = judgement
     const details = { reason, retryAfterMs, entry: toEntryGlimpse(entry) }
     throw new EvidenceRefusedError(`${describeOperation(entry)} would not take the evidence: ${reason}.`, details)
   }
 
-  if (judgement.take === 'nothing') return entry
-  return advance(entry, { kind: 'evidence', evidence, take: judgement.take }, nowMs)
+  if (judgement.treatAs === 'nothing') return entry
+  return advance(entry, { kind: 'evidence', evidence, treatAs: judgement.treatAs }, nowMs)
 }

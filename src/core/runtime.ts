@@ -47,7 +47,7 @@ export interface Clock extends Pick<Runtime, 'nowMs' | 'monotonicMs' | 'sleep' |
    * Captures the current instant. The returned function gives its timestamp, which stays correct if the system clock is
    * changed, the machine sleeps, or the journal's clock is first read in the meantime.
    */
-  moment(): () => number
+  captureTime(): () => number
 }
 
 /** Globals that every call needs: for keys, timeouts, and decoding responses. */

@@ -42,7 +42,7 @@ async function runHistory(seed: number): Promise<void> {
     let last: PaymentState | undefined
     const network: Network = async (request, forward) => {
       if (!isFaulty) return await forward()
-      const askedAtMs = Date.now()
+      const requestedAtMs = Date.now()
       const fault = pick(['none', 'none', 'none', 'none', 'none', 'request', 'response', 'login', 'proxy'])
       await sleep()
       if (fault === 'request') return await offline(request, forward)
@@ -53,7 +53,7 @@ async function runHistory(seed: number): Promise<void> {
       if (fault === 'response') return await offline(request, forward)
       if (fault === 'proxy') return new Response('Bad gateway', { status: 502 })
       if ([402, 422].includes(response.status) || body.includes('"failed"'))
-        noAskedAtMs = Math.max(askedAtMs, noAskedAtMs ?? 0)
+        noAskedAtMs = Math.max(requestedAtMs, noAskedAtMs ?? 0)
       return response
     }
     const tab = openTab(shop, { network })

@@ -8,7 +8,7 @@ import { exponentialMs, fullJitterMs } from '../../core/backoff.ts'
 import { mustBe, throwInvalid } from '../../core/errors.ts'
 import type { ChargeParams } from '../../core/model/operation/builtin-writes.ts'
 import {
-  getQuietAtMs,
+  getInFlightUntilMs,
   initEntry,
   isDeliverable,
   isInDoubt,
@@ -36,7 +36,7 @@ export type TryVerdict = Extract<
 >
 
 /** The scope is the same for all customers, because the backend decides who may pay an order. */
-export function nameTries(order: string): OperationName {
+export function toOperationName(order: string): OperationName {
   return { scope: 'guest', kind: 'charge', subject: null, operationId: order as OperationId }
 }
 
@@ -65,7 +65,7 @@ export function createTry(
   const keyHeader = { name: 'idempotency-key', value: key }
 
   const draft: EntryDraft = {
-    ...nameTries(order),
+    ...toOperationName(order),
     key: key as IdempotencyKey,
     endpoint,
     endpointNamed: false,
@@ -159,16 +159,16 @@ export function endAttempt(before: JournalEntry, number: number, verdict: TryVer
   }
 }
 
-/** Whether a try may pay the order, or have paid it, after the order's status was requested at `askedAtMs`. */
-export function mayOverturnStatus(entry: JournalEntry, askedAtMs: number, nowMs: number): boolean {
+/** Whether a try may pay the order, or have paid it, after the order's status was requested at `requestedAtMs`. */
+export function mayOverturnStatus(entry: JournalEntry, requestedAtMs: number, nowMs: number): boolean {
   return (
     // The try can still be sent. Check its age as well as its state, because a journal that is out of space cannot
     // record that the try has expired.
-    (isDeliverable(entry) && !isWindowOver(entry, askedAtMs)) ||
+    (isDeliverable(entry) && !isWindowOver(entry, requestedAtMs)) ||
     // The try is no longer sent, but an earlier request may still reach the backend.
-    ((entry.state === 'unknown' || entry.state === 'sending') && askedAtMs < getQuietAtMs(entry, 0)) ||
+    ((entry.state === 'unknown' || entry.state === 'sending') && requestedAtMs < getInFlightUntilMs(entry, 0)) ||
     // The try ended after the status was requested. An end in the future means that the clock was set back.
-    (entry.highestWallMs > askedAtMs && entry.highestWallMs <= nowMs)
+    (entry.highestWallMs > requestedAtMs && entry.highestWallMs <= nowMs)
   )
 }
 

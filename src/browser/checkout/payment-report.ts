@@ -10,14 +10,14 @@ import { readBackendBody } from './backend-try.ts'
 export type PaymentRefusalCode = 'price-changed' | 'canceled' | 'too-many-tries' | 'not-possible' | 'other-payment'
 
 /** The backend says that the order is not paid. */
-export type Unpaid =
+export type UnpaidReport =
   | { readonly kind: 'unpaid' }
   | { readonly kind: 'declined'; readonly declineCode: string }
   | { readonly kind: 'refused'; readonly code: PaymentRefusalCode }
 
 /** What one response says about the order. `denied`, `unclear` and `lost` do not say whether it is paid. */
 export type Report =
-  | Unpaid
+  | UnpaidReport
   | { readonly kind: 'paid'; readonly amount: number | undefined; readonly currency: string | undefined }
   | { readonly kind: 'action'; readonly url: string | undefined; readonly data: JsonValue | undefined }
   | { readonly kind: 'processing' }
@@ -56,7 +56,7 @@ export function parseVerdict(verdict: Verdict, order: string): Report | undefine
   return kind === 'declined' ? { kind, declineCode: code } : toRefusal(code)
 }
 
-export function isUnpaid(report: Report): report is Unpaid {
+export function isUnpaid(report: Report): report is UnpaidReport {
   return report.kind === 'unpaid' || report.kind === 'declined' || report.kind === 'refused'
 }
 
@@ -90,6 +90,6 @@ function parseOrder({ id, status, amount, currency, nextAction, code }: JsonObje
   }
 }
 
-function toRefusal(given: string): Unpaid {
+function toRefusal(given: string): UnpaidReport {
   return { kind: 'refused', code: REFUSAL_CODES.find((known) => known === given) ?? 'not-possible' }
 }

@@ -4,7 +4,7 @@ import { writeLog } from '../../core/util/logger.ts'
 import { formatAmount } from '../../core/billing-api/dialects/backend.ts'
 import { DECLINE_CODES } from '../../core/billing-api/dialects/backend-error.ts'
 import type { PaymentDeclineCode } from '../../core/billing-api/dialects/backend-error.ts'
-import type { PaymentRefusalCode, Report, Unpaid } from './payment-report.ts'
+import type { PaymentRefusalCode, Report, UnpaidReport } from './payment-report.ts'
 
 export type { PaymentDeclineCode }
 
@@ -169,7 +169,7 @@ export const paymentMessages: PaymentMessages = {
 }
 
 /** Everything that the state depends on. */
-export interface Knowledge {
+export interface StateInputs {
   /** The backend's latest response. `undefined` if there is none, or if it may be out of date. */
   readonly report?: Report | undefined
   /**
@@ -180,7 +180,7 @@ export interface Knowledge {
   /** The progress of this page's `pay()`. */
   readonly call?: 'preparing' | 'paying' | 'retrying' | undefined
   /** Why this page's last payment attempt failed. Kept because later polls omit reasons such as a changed price. */
-  readonly rejection?: Unpaid | undefined
+  readonly rejection?: UnpaidReport | undefined
   /** Why this page's last `pay()` failed without a result from the backend: no payment method, or an exception. */
   readonly failure?: { readonly code: 'no-payment-method' | 'error'; readonly error: unknown } | undefined
 }
@@ -196,9 +196,9 @@ export const INITIAL_PAYMENT_STATE: PaymentState = {
   message: CHECKING_MESSAGE,
 }
 
-export function toPaymentState(knowledge: Knowledge): PaymentState {
-  const status = decideStatus(knowledge)
-  const canPay = !knowledge.call && !UNPAYABLE_CODES.includes(status.code)
+export function toPaymentState(inputs: StateInputs): PaymentState {
+  const status = decideStatus(inputs)
+  const canPay = !inputs.call && !UNPAYABLE_CODES.includes(status.code)
   return { ...status, canPay, message: paymentMessages[status.code] }
 }
 
@@ -219,7 +219,7 @@ export function withMessage(state: PaymentState, { locale, messages }: PaymentOp
 }
 
 /** Decides which status the page displays. The checks are in order of priority. */
-function decideStatus({ report, openTry, call, rejection, failure }: Knowledge): Status {
+function decideStatus({ report, openTry, call, rejection, failure }: StateInputs): Status {
   if (report?.kind === 'paid') return { status: 'paid', code: 'paid', amount: report.amount, currency: report.currency }
   if (call === 'preparing' || call === 'paying') return { status: 'paying', code: call }
   if (report?.kind === 'processing') return { status: 'processing', code: 'processing' }
@@ -254,7 +254,7 @@ function decideStatus({ report, openTry, call, rejection, failure }: Knowledge):
  * or the shop may have allowed more tries. But only the response to an attempt reports a changed price or an unusable
  * token, so those reasons stay.
  */
-function isSuperseded(rejection: Unpaid, report: Unpaid): boolean {
+function isSuperseded(rejection: UnpaidReport, report: UnpaidReport): boolean {
   return rejection.kind === 'declined'
     ? report.kind === 'declined' && rejection.declineCode !== 'new-card-needed'
     : rejection.kind === 'refused' && UNPAYABLE_CODES.includes(rejection.code)

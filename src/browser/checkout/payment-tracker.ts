@@ -20,7 +20,7 @@ import type { TryResult } from './try-delivery.ts'
 import { isInProgress, isUnpaid } from './payment-report.ts'
 import type { Report } from './payment-report.ts'
 import { INITIAL_PAYMENT_STATE, toPaymentState, withMessage } from './payment-state.ts'
-import type { Knowledge, PaymentOptions, PaymentState, PayParams } from './payment-state.ts'
+import type { StateInputs, PaymentOptions, PaymentState, PayParams } from './payment-state.ts'
 import { isPageHidden, isSameState, isServer } from '../store.ts'
 
 const FIRST_POLL_MS = 2000
@@ -37,7 +37,7 @@ export class PaymentTracker {
   readonly #runtime = createRuntime()
   readonly #unstored = new Map<string, JournalEntry>()
   readonly #listeners = new Set<() => void>()
-  #knowledge: Knowledge = {}
+  #inputs: StateInputs = {}
   /** Exists while there is a listener or a running `pay()`, until the order is paid. */
   #session: Session | undefined
   /** Aborts the next or running status check. An aborted check discards its response, which may be out of date. */
@@ -97,7 +97,7 @@ export class PaymentTracker {
   }
 
   async pay({ paymentMethod, ...price }: PayParams): Promise<PaymentState> {
-    if (!toPaymentState(this.#knowledge).canPay) return this.state
+    if (!toPaymentState(this.#inputs).canPay) return this.state
 
     this.#update({ call: 'preparing', failure: undefined })
     const token = await createToken(paymentMethod)
@@ -126,7 +126,7 @@ export class PaymentTracker {
   }
 
   async #sendTry(params: ChargeParams): Promise<void> {
-    const earlierTry = this.#knowledge.openTry
+    const earlierTry = this.#inputs.openTry
 
     try {
       assertKnownPageOptions(params, ['amount', 'currency', 'paymentMethod', 'customer', 'description', 'metadata'])
@@ -160,14 +160,14 @@ export class PaymentTracker {
 
     const rejection = report && isUnpaid(report) ? report : undefined
     // Mark the attempt as unconfirmed again. A poll that ran before the attempt was stored may have cleared `openTry`.
-    this.#update({ openTry: this.#knowledge.openTry ?? 'confirming' })
+    this.#update({ openTry: this.#inputs.openTry ?? 'confirming' })
     // Update the failure reason only if the backend responded. Otherwise an earlier attempt that ends without a
     // response would erase the reason why the latest attempt failed.
     if (report) this.#update({ rejection, failure: undefined })
 
     // Fetch the order's status again if the result has none. Also do so if the result says "not paid" but a poll saw
     // a payment in progress, because the two requests may have overlapped and the poll may be newer.
-    if (!report || (rejection && isInProgress(this.#knowledge.report))) return this.refresh()
+    if (!report || (rejection && isInProgress(this.#inputs.report))) return this.refresh()
 
     this.#polls = 0
     await this.#applyReport(session, report, { atMs: Date.now(), key: entry.key }, this.#replaceCheck())
@@ -175,9 +175,9 @@ export class PaymentTracker {
 
   async #runCheck(session: Session, signal: AbortSignal): Promise<void> {
     this.#isChecking = true
-    if (!this.#knowledge.call && !this.#isResuming) void this.#resume(session)
+    if (!this.#inputs.call && !this.#isResuming) void this.#resume(session)
 
-    const asked = { atMs: Date.now() }
+    const request = { atMs: Date.now() }
     const { report, retryAfterMs } = await session.client.fetchReport()
     // Accept "paid" even from an aborted check, because that status is final.
     if (report.kind === 'paid' && session === this.#session) return this.#finish(report)
@@ -186,10 +186,10 @@ export class PaymentTracker {
     if (report.kind === 'lost') void hintIfBlocked(session.baseUrl, this.#fetch)
     if (report.kind === 'denied' && !this.options.cookies) hintAtCookies(session.baseUrl)
 
-    const last = this.#knowledge.report
+    const last = this.#inputs.report
     // If the poll got no response, keep showing a payment in progress, so that the customer keeps the 3-D Secure link.
     const shown = report.kind === 'lost' && last && isInProgress(last) ? last : report
-    await this.#applyReport(session, shown, asked, signal, retryAfterMs)
+    await this.#applyReport(session, shown, request, signal, retryAfterMs)
 
     // The first use of `Intl` takes a slow phone 80 ms, so format an amount now, while the customer types.
     if (this.#polls === 1)
@@ -207,13 +207,13 @@ export class PaymentTracker {
   async #applyReport(
     session: Session,
     report: Report,
-    asked: { readonly atMs: number; readonly key?: string },
+    request: { readonly atMs: number; readonly key?: string },
     signal: AbortSignal,
     retryAfterMs?: number,
   ): Promise<void> {
     if (isInProgress(report)) this.#update({ report, openTry: undefined, rejection: undefined, failure: undefined })
     else {
-      const openTry = await session.client.findOpenTry(asked.atMs, asked.key)
+      const openTry = await session.client.findOpenTry(request.atMs, request.key)
       if (signal.aborted) return
       this.#update({ report, openTry })
     }
@@ -274,7 +274,7 @@ export class PaymentTracker {
     }
     const onDelay = (isNetworkError: boolean): void => {
       if (isNetworkError) void hintIfBlocked(baseUrl, this.#fetch)
-      if (this.#knowledge.call === 'paying') this.#update({ call: 'retrying' })
+      if (this.#inputs.call === 'paying') this.#update({ call: 'retrying' })
     }
     const callbacks = { fetch: this.#fetch, onChange: notifyOtherTabs, onDelay, onPaid }
     const client = new OrderClient({ baseUrl, order, journal, unstored: this.#unstored, ...callbacks })
@@ -293,7 +293,7 @@ export class PaymentTracker {
 
     const session: Session = { baseUrl, client, close }
     this.#session = session
-    // Replace `INITIAL_PAYMENT_STATE`, in which `canPay` is false, with the state derived from `#knowledge`.
+    // Replace `INITIAL_PAYMENT_STATE`, in which `canPay` is false, with the state derived from `#inputs`.
     this.#update({})
     this.refresh()
     return session
@@ -306,11 +306,11 @@ export class PaymentTracker {
   }
 
   #stopIfUnused(): void {
-    if (this.#listeners.size > 0 || this.#knowledge.call) return
+    if (this.#listeners.size > 0 || this.#inputs.call) return
     this.#stop()
     this.#update({ report: undefined, rejection: undefined, failure: undefined })
     // Do not report the tracker as idle while an attempt is pending: it may exist only in memory.
-    if (!this.#knowledge.openTry) this.#onIdle?.()
+    if (!this.#inputs.openTry) this.#onIdle?.()
   }
 
   #stop(): void {
@@ -320,11 +320,11 @@ export class PaymentTracker {
   }
 
   /** Derives the state again. If it has changed, the listeners run at once, and may call `pay()` or `refresh()`. */
-  #update(change: Knowledge): void {
+  #update(change: StateInputs): void {
     // "Paid" is final, so ignore all later changes.
     if (this.state.status === 'paid') return
-    this.#knowledge = { ...this.#knowledge, ...change }
-    const state = toPaymentState(this.#knowledge)
+    this.#inputs = { ...this.#inputs, ...change }
+    const state = toPaymentState(this.#inputs)
     // Each poll parses a payment session's `data` anew, and a page that opens its pop-up on a change would open it
     // again.
     const hasData = 'data' in state || 'data' in this.state

@@ -1,7 +1,7 @@
 /** Works out what the response to one attempt means for its entry. Stores nothing; delivery.ts does that. */
 import { getCardPauseEndMs } from '../model/decisions/card-pause.ts'
 import { isCheckoutTry } from '../model/entry/checkout-try.ts'
-import { getQuietAtMs } from '../model/entry/entry.ts'
+import { getInFlightUntilMs } from '../model/entry/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry/entry.ts'
 import type { EntryEvent } from '../model/entry/entry-event.ts'
 import { getResponseFacts } from '../model/response/reply.ts'
@@ -55,18 +55,18 @@ export function getEarliestRetryTimes(
   after: DeliverableEntry,
   { attempt, verdict, freesKey }: ClassifiedResponse,
   nowMs: number,
-): { quietAtMs?: number; cardPauseEndMs?: number } {
+): { inFlightUntilMs?: number; cardPauseEndMs?: number } {
   if (!freesKey) return {}
 
   // After a rejection, an earlier attempt that is still in flight could succeed. Delay the next attempt until no earlier
   // one can still arrive.
   const isRejected = verdict.kind === 'refused'
-  const quietAtMs = isRejected ? getQuietAtMs(before, attempt) : 0
+  const inFlightUntilMs = isRejected ? getInFlightUntilMs(before, attempt) : 0
 
   // A rejection that is the key's result becomes final at that next attempt. Any other can repeat all day, so pause
   // before the card is presented again.
   const willBeFinal = isRejected && verdict.rejection.behindKey
-  return willBeFinal ? { quietAtMs } : { quietAtMs, cardPauseEndMs: getCardPauseEndMs(after, nowMs) }
+  return willBeFinal ? { inFlightUntilMs } : { inFlightUntilMs, cardPauseEndMs: getCardPauseEndMs(after, nowMs) }
 }
 
 /**

@@ -13,17 +13,17 @@ import type { OperationRef } from './find-outcome.ts'
  *
  * @throws {NotCancelableError} the entry is missing or not pending, or another revision may have taken effect
  */
-export async function cancelEntry(ends: WriteContext, ref: OperationRef): Promise<JournalEntry> {
-  const { journal } = ends
+export async function cancelEntry(context: WriteContext, ref: OperationRef): Promise<JournalEntry> {
+  const { journal } = context
   for (;;) {
-    const entry = await findEntry(ends.journal, ref)
+    const entry = await findEntry(context.journal, ref)
     if (!entry) throw new NotCancelableError("The journal has no such operation in this client's scope and endpoint.")
 
     // With `backend()`, a payment with a second card can be sent while the first is still open. So check all revisions,
     // and report `canceled` only if none can have been charged. If the caller asks about one revision, check only that
     // one.
-    const isOfAll = !isRevisionRef(ref) && ends.billingApi.findDialect(entry)?.takesByName
-    const others = isOfAll ? await journal.findRevisions(entry) : []
+    const cancelsAllRevisions = !isRevisionRef(ref) && context.billingApi.findDialect(entry)?.takesByName
+    const others = cancelsAllRevisions ? await journal.findRevisions(entry) : []
     const obstacle = [entry, ...others.filter(({ state }) => state !== 'rejected')].find(
       ({ state }) => state !== 'pending' && state !== 'canceled',
     )

@@ -6,10 +6,10 @@ import { initEntry } from '../model/entry/entry.ts'
 import type { JournalEntry } from '../model/entry/entry.ts'
 import type { WriteContext } from './context.ts'
 import { buildEntryDraft, markIfQueuedCharge, needsSpellingCheck, openEntry } from './open-entry.ts'
-import type { Call, Opened, OpenOptions } from './open-entry.ts'
+import type { Call, OpenResult, OpenOptions } from './open-entry.ts'
 
 /** Like {@link openEntry}. */
-export function openGuardedEntry(context: WriteContext, call: Call, options: OpenOptions): Promise<Opened> {
+export function openGuardedEntry(context: WriteContext, call: Call, options: OpenOptions): Promise<OpenResult> {
   const store: { readonly insert: object } = context.journal.store
   const guarded = unloadGuards.get(store.insert)?.(() => buildCopy(context, call))
   const opening = openEntry(context, call, options)

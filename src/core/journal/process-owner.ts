@@ -8,7 +8,7 @@ interface ProcessIdentity {
    * The host name and PID namespace. The host name alone is not enough: two containers that share a journal file can
    * have the same one.
    */
-  readonly place: string
+  readonly host: string
   readonly pid: number
   readonly threadId: number
 }
@@ -19,14 +19,14 @@ export function getProcessOwner(): string {
   return site[OWNER]
 }
 
-function formatIdentity({ place, pid, threadId }: ProcessIdentity): string {
-  return `${pid}/${threadId}/${crypto.getRandomValues(new Uint32Array(2)).join('-')}/${place}`
+function formatIdentity({ host, pid, threadId }: ProcessIdentity): string {
+  return `${pid}/${threadId}/${crypto.getRandomValues(new Uint32Array(2)).join('-')}/${host}`
 }
 
 function identifyProcess(): ProcessIdentity {
   const threadId = loadBuiltin('node:worker_threads')?.threadId ?? 0
   return {
-    place: `${loadBuiltin('node:os')?.hostname() ?? ''}/${readPidNamespace()}`,
+    host: `${loadBuiltin('node:os')?.hostname() ?? ''}/${readPidNamespace()}`,
     pid: globalThis.process?.pid ?? 0,
     threadId,
   }
@@ -49,9 +49,9 @@ function readPidNamespace(): string {
 export function isProcessGone(owner: string): boolean {
   const thisOwner = getProcessOwner()
   if (owner === thisOwner) return false
-  const [, pid = '', threadId = '', place = ''] = /^(\d+)\/(\d+)\/[\d-]+\/(.*)$/s.exec(owner) ?? []
+  const [, pid = '', threadId = '', host = ''] = /^(\d+)\/(\d+)\/[\d-]+\/(.*)$/s.exec(owner) ?? []
   const self = identifyProcess()
-  if (pid === '' || place !== self.place) return false
+  if (pid === '' || host !== self.host) return false
   // The owner ID is not ours. If it still has our PID and thread ID, it is from an exited process whose PID we got.
   if (Number(pid) === self.pid) return Number(threadId) === self.threadId
   try {

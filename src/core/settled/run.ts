@@ -17,8 +17,8 @@ export class Run {
   /** Set if the run has failed: when to try again, in wall time. */
   retryAtMs: number | undefined
   /** Resolves when the handler has succeeded, which is before that is stored, or else when the run ends. */
-  readonly handled: Signal = createSignal()
-  readonly ended: Signal = createSignal()
+  readonly handled: Deferred = createDeferred()
+  readonly ended: Deferred = createDeferred()
   /** Ends the wait for the handler. */
   readonly abandon: AbortController = new AbortController()
 
@@ -31,13 +31,13 @@ export function toOperationKey({ scope, kind, subject, operationId }: OperationN
   return JSON.stringify([scope, kind, subject, operationId])
 }
 
-interface Signal<T = void> {
+interface Deferred<T = void> {
   readonly promise: Promise<T>
   readonly resolve: (value: T) => void
 }
 
 /** Like `Promise.withResolvers`, which Safari lacks before 17.4. */
-export function createSignal<T = void>(): Signal<T> {
+export function createDeferred<T = void>(): Deferred<T> {
   let resolve!: (value: T) => void
   const promise = new Promise<T>((resolvePromise) => {
     resolve = resolvePromise

@@ -3,11 +3,11 @@ import type { BillingClient } from '../client/api.ts'
 import { attachLazyInternals, getInternals } from '../client/internals.ts'
 import type { ScopeClients } from './scope-clients.ts'
 
-type Forwarded = 'charge' | 'recordUsage' | 'consumeCredits' | 'write' | 'start' | 'resume' | 'find' | 'cancel'
+type ForwardedMethod = 'charge' | 'recordUsage' | 'consumeCredits' | 'write' | 'start' | 'resume' | 'find' | 'cancel'
 
 /** @param subscriptions keeps a client with a listener from being collected, which would lose the listener */
 export function createLazyClient(scope: string, clients: ScopeClients, subscriptions: Set<object>): BillingClient {
-  const forward = <Name extends Forwarded>(name: Name): BillingClient[Name] =>
+  const forward = <Name extends ForwardedMethod>(name: Name): BillingClient[Name] =>
     ((...args: unknown[]): unknown => Reflect.apply(clients.get(scope)[name], undefined, args)) as BillingClient[Name]
 
   const client: BillingClient = {

@@ -16,9 +16,9 @@ export function assertKnownOptions(
   const unknown = findUnknownOption(options, known, prefix)
   if (unknown === undefined) return
 
-  const isMeant = (name: string): boolean => name.toLowerCase() === unknown.toLowerCase().replace(/[_-]/g, '')
-  const meant = known.find(isMeant) ?? Object.entries(alternatives).find(([name]) => isMeant(name))?.[1]
-  const advice = meant ? `Use ${meant}` : `The options are ${known.join(', ')}`
+  const isSimilar = (name: string): boolean => name.toLowerCase() === unknown.toLowerCase().replace(/[_-]/g, '')
+  const suggestion = known.find(isSimilar) ?? Object.entries(alternatives).find(([name]) => isSimilar(name))?.[1]
+  const advice = suggestion ? `Use ${suggestion}` : `The options are ${known.join(', ')}`
   throwInvalid(prefix + unknown, `is not an option. ${advice}`)
 }
 

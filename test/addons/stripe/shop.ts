@@ -99,6 +99,6 @@ export async function entryOf(shop: Shop): Promise<JournalEntry | undefined> {
 export async function endAsFirstVersion(shop: Shop, evidence: Evidence): Promise<void> {
   const entry = await entryOf(shop)
   if (!entry) return
-  const take = evidence.found === 'applied' ? 'applied' : 'not-applied'
-  await shop.journal.replace(advance(entry, { kind: 'evidence', evidence, take }, Date.now()))
+  const treatAs = evidence.found === 'applied' ? 'applied' : 'not-applied'
+  await shop.journal.replace(advance(entry, { kind: 'evidence', evidence, treatAs }, Date.now()))
 }

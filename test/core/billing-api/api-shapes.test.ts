@@ -184,11 +184,11 @@ describe.each(Object.entries(SHAPES))('%s', (_, { writes, request, success, refu
       test('with checksKeyFirst, believes it once the lost request cannot arrive, unless it is a 409', async () => {
         const { server, billing } = setUpShape(place, true)
         Object.assign(server, { refusal, losses: 1 })
-        const quietAtMs = Date.now() + 120_000
+        const inFlightUntilMs = Date.now() + 120_000
 
         expect((await call(billing)).status).toBe('unknown')
 
-        await advanceTime(quietAtMs - Date.now())
+        await advanceTime(inFlightUntilMs - Date.now())
         const { status } = await call(billing)
         server.refusal = undefined
         const next = await call(billing, 2).catch(() => undefined)

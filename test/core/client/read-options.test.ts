@@ -39,7 +39,7 @@ test('applies the documented defaults', () => {
     scope: 'org_42/live',
     hasFixedCredentials: true,
     ownsStore: false,
-    names: 'shared',
+    operationIds: 'shared',
     concurrency: 8,
     throttle: { baseMs: 1000, maxConcurrency: 8 },
     fetch: undefined,
@@ -113,7 +113,7 @@ test('uses the options that are given', async () => {
     endpoint: 'eu',
     endpointNamed: true,
     hasFixedCredentials: false,
-    names: 'own',
+    operationIds: 'own',
     concurrency: 3,
     fetch,
     policy: {
@@ -423,5 +423,5 @@ test('neither mutates the options nor sees later mutations', () => {
 
 test.each([{ operationIds: 'local' }, { names: 'own' }, { operationIds: 'local', names: 'own' }] as const)(
   'stores %j as the same setting',
-  (options) => expect(read(options).names).toBe('own'),
+  (options) => expect(read(options).operationIds).toBe('own'),
 )

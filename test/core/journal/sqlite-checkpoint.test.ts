@@ -79,7 +79,7 @@ test('checkpoints a minute after a commit, and again only if another writer has 
   const path = createPath()
   const settings = { path, isNamed: true, busyTimeoutMs: 1000, allowNetworkFileSystem: false, isLazy: false }
   const [file, other] = [new JournalFile(settings), new JournalFile(settings)]
-  const writes = new GroupCommit(file, settings, { receive() {}, answer() {} })
+  const writes = new GroupCommit(file, settings, { receive() {}, sendResults() {} })
   const checkpoint = vi.spyOn(file, 'checkpoint')
   vi.useFakeTimers()
   onTestFinished(() => {

@@ -43,8 +43,8 @@ test.each(['during', 'just before'])(
     }
     const writes = new GroupCommit(file, settings, {
       receive,
-      answer: (answers) =>
-        answered.push(...answers.map((answer) => ({ ...answer, ...file.all('PRAGMA synchronous')[0] }))),
+      sendResults: (results) =>
+        answered.push(...results.map((result) => ({ ...result, ...file.all('PRAGMA synchronous')[0] }))),
     })
     onTestFinished(() => {
       writes.close()

@@ -11,11 +11,11 @@ const ready: Situation = {
   nowMs: NOW_MS,
   owner: 'process-1#1',
   canTakeLease: false,
-  knows: { kind: true, dialect: true },
+  supports: { kind: true, dialect: true },
   takesByName: false,
-  others: [],
+  otherRevisions: [],
   waitMs: 0,
-  isWanted: true,
+  hasBudget: true,
   isOnline: true,
   credentials: 'available',
 }
@@ -33,7 +33,7 @@ const keyless = named({ keyed: false })
 const old = (changes: Parameters<typeof named>[0] = {}): JournalEntry => named({ sendBeforeAtMs: null, ...changes })
 
 const DAY_LATER = { nowMs: NAMED_AT_MS + 24 * HOUR_MS }
-const rest = { kind: 'rest' }
+const stop = { kind: 'stop' }
 const send = { kind: 'send' }
 const change = (event: object) => ({ kind: 'change', event })
 const wait = (until: string) => ({ kind: 'wait', until })
@@ -41,41 +41,41 @@ const wait = (until: string) => ({ kind: 'wait', until })
 test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: object]>([
   ['sends a new entry', pending, {}, send],
   ['retries after a lost response', tried, {}, send],
-  ['does nothing with a final entry', after(named(), canceled()), {}, rest],
+  ['does nothing with a final entry', after(named(), canceled()), {}, stop],
   [
     'corrects the entry’s times after the clock was set back',
     pending,
     { nowMs: NAMED_AT_MS - HOUR_MS },
-    change({ kind: 'looked-at' }),
+    change({ kind: 'clock-checked' }),
   ],
 
-  ['waits while another client holds the lease', sending, { owner: 'process-2#1' }, wait('free')],
+  ['waits while another client holds the lease', sending, { owner: 'process-2#1' }, wait('unleased')],
   ['takes over the lease of a dead client', sending, { owner: 'process-2#1', canTakeLease: true }, send],
-  ['does nothing while another revision is contradicted', pending, { others: [contradicted] }, rest],
+  ['does nothing while another revision is contradicted', pending, { otherRevisions: [contradicted] }, stop],
 
   [
     'cancels an unsent entry after another revision succeeded',
     pending,
-    { others: [paid] },
+    { otherRevisions: [paid] },
     change({ kind: 'canceled', by: 'superseded' }),
   ],
   [
     'stops retrying after another revision succeeded',
     tried,
-    { others: [paid] },
+    { otherRevisions: [paid] },
     change({ kind: 'ended', reason: 'superseded' }),
   ],
-  ['sends although a later revision is open', pending, { others: [second] }, send],
+  ['sends although a later revision is open', pending, { otherRevisions: [second] }, send],
   [
     'cancels for a later revision if the server deduplicates by operation ID',
     pending,
-    { others: [second], takesByName: true },
+    { otherRevisions: [second], takesByName: true },
     change({ kind: 'canceled', by: 'superseded' }),
   ],
   [
     'sends despite an open earlier revision if the server deduplicates by operation ID',
     second,
-    { others: [pending], takesByName: true },
+    { otherRevisions: [pending], takesByName: true },
     send,
   ],
 
@@ -107,7 +107,7 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
   [
     'stops if the client lacks the entry’s dialect',
     pending,
-    { knows: { kind: true, dialect: false } },
+    { supports: { kind: true, dialect: false } },
     change({ kind: 'ended', reason: 'dialect-missing' }),
   ],
   ['sends a write without an idempotency key once', keyless, {}, send],
@@ -118,8 +118,8 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
     change({ kind: 'ended', reason: 'takes-no-key' }),
   ],
 
-  ['leaves an entry of an unknown kind alone', pending, { knows: { kind: false, dialect: true } }, rest],
-  ['does nothing if no caller allows another attempt', pending, { isWanted: false }, rest],
+  ['leaves an entry of an unknown kind alone', pending, { supports: { kind: false, dialect: true } }, stop],
+  ['does nothing if no caller allows another attempt', pending, { hasBudget: false }, stop],
   ['waits until the next attempt is due', pending, { waitMs: 10 }, wait('due')],
   [
     'holds the entry when the device goes offline',
@@ -128,7 +128,7 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
     change({ kind: 'held', reason: 'offline', nextAttemptAtMs: NOW_MS }),
   ],
   ['waits for the network while the entry is held offline', heldBack('offline'), { isOnline: false }, wait('online')],
-  ['asks for credentials before sending', pending, { credentials: undefined }, { kind: 'ask-for-credentials' }],
+  ['asks for credentials before sending', pending, { credentials: undefined }, { kind: 'get-credentials' }],
   [
     'holds the entry while another user is signed in',
     pending,
@@ -139,8 +139,8 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
     'does not hold an entry twice for another signed-in user',
     heldBack('other-login'),
     { credentials: 'other-login' },
-    rest,
+    stop,
   ],
-])('%s', (_what, entry, at, move) => {
-  expect(decideNextAction(entry, { ...ready, ...at })).toEqual(move)
+])('%s', (_what, entry, situation, move) => {
+  expect(decideNextAction(entry, { ...ready, ...situation })).toEqual(move)
 })

@@ -33,7 +33,7 @@ test.each<[string, Placement['kind'], Partial<DeliveryResult>, Partial<TurnFacts
   ['the failure of a request that was already in flight', 'later', { hasSent: false }, {}],
   ['a failure that a call would not retry', 'waiting', { retryAtMs: undefined }, {}],
   ['the last attempt', 'waiting', {}, { sent: 3 }],
-  ['the last round', 'waiting', {}, { round: 'rest' }],
+  ['the last round', 'waiting', {}, { round: 'last' }],
   ['a rate limit after the deadline', 'waiting', {}, { hasTime: false, isLimited: true }],
   ['the same failure after five attempts', 'later', { entry: failedTwice }, { earlierAttempts: 5 }],
   ['the same failure after six attempts', 'waiting', { entry: failedTwice }, { earlierAttempts: 6 }],

@@ -76,7 +76,7 @@ function later(state: State): State {
 
 function allowsNextCard({ entry, nowMs, server: { keepsRejections } }: State): boolean {
   const call = { revision: undefined, idempotencyKey: undefined, reopen: false, tryAgain: true, sendsOnce: true }
-  const wanted = {
+  const requested = {
     ...entry,
     ...call,
     fingerprint: { paymentMethod: 'next' },
@@ -84,7 +84,7 @@ function allowsNextCard({ entry, nowMs, server: { keepsRejections } }: State): b
     keepsRejections,
   } as const
   try {
-    return decideOpening([entry], wanted, nowMs).kind === 'open'
+    return decideOpening([entry], requested, nowMs).kind === 'create'
   } catch {
     return false
   }

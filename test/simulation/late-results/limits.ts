@@ -2,7 +2,7 @@
  * The faults that we accept, each with the histories to which it is confined. docs/reference/limits.md says what a
  * user can do.
  */
-import { getQuietAtMs } from '../../../src/core/model/entry/entry.ts'
+import { getInFlightUntilMs } from '../../../src/core/model/entry/entry.ts'
 import type { Fault } from './invariants.ts'
 import { hasDecision, isFrozen } from './state.ts'
 import type { State } from './state.ts'
@@ -87,7 +87,7 @@ export const LIMITS: Readonly<Record<string, Limit>> = {
     faults: ['the last webhook does not settle'],
     applies({ after: { entry, webhooks } }) {
       const { found, atMs } = webhooks.at(-1)!.evidence
-      const hasClearResponses = entry.state === 'accepted' && getQuietAtMs(entry) === 0
+      const hasClearResponses = entry.state === 'accepted' && getInFlightUntilMs(entry) === 0
       return (
         found === 'not-applied' &&
         !hasClearResponses &&
@@ -99,7 +99,7 @@ export const LIMITS: Readonly<Record<string, Limit>> = {
   'a decline after a receipt, or an unproven one as the key expires, needs a look-up': {
     faults: ['a decline neither settles the entry nor is retried'],
     applies: ({ after: { entry, nowMs } }) =>
-      ('receipt' in entry && entry.receipt !== null) || nowMs < getQuietAtMs(entry),
+      ('receipt' in entry && entry.receipt !== null) || nowMs < getInFlightUntilMs(entry),
   },
 
   'after an empty look-up, the next card needs a decision': {

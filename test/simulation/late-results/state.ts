@@ -83,9 +83,13 @@ export function storeResponse(state: State, attempt: number, verdict: Verdict): 
 export function storeEvidence(state: State, evidence: Evidence): State {
   const rules = { misses: Infinity, delayMs: Infinity, keepsRejections: state.server.keepsRejections }
   const judgement = judgeEvidence(state.entry, evidence, rules, state.nowMs)
-  if ('refuse' in judgement || judgement.take === 'nothing') return state
+  if ('refusal' in judgement || judgement.treatAs === 'nothing') return state
 
-  return storeEvent(state, { kind: 'evidence', evidence: keepSessionPayable(state, evidence), take: judgement.take })
+  return storeEvent(state, {
+    kind: 'evidence',
+    evidence: keepSessionPayable(state, evidence),
+    treatAs: judgement.treatAs,
+  })
 }
 
 /** As in `recordEvidence`, a failure only closes an open payment session. A later payment in it still counts. */

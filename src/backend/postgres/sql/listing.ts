@@ -49,7 +49,7 @@ const NEWEST_FIRST = { beyond: '<', upTo: '>=', way: 'DESC', end: 'min' } as con
 /** The query for one page. Its statements take the ID to start after as `$1`, and the row limit as `$2`. */
 interface PageQuery {
   /** The filter as an SQL condition. */
-  readonly wanted: string
+  readonly where: string
   /** The filter's values, from `$3` on. */
   readonly values: readonly unknown[]
   readonly from: string
@@ -73,9 +73,9 @@ export async function listFiltered(
   filter: SqlFilter,
   { limit, after, isNewestFirst }: Paging,
 ): Promise<Page> {
-  const { wanted, values } = buildFilter(filter, 3, names)
+  const { where, values } = buildFilter(filter, 3, names)
   const from = isNewestFirst && after === undefined ? MAX_ID : readCursor(after)
-  const query = { wanted, values, from, limit, isNewestFirst }
+  const query = { where, values, from, limit, isNewestFirst }
 
   const plan = await chooseIndex(ask, names, filter, query)
   const rows = plan.ranges.length > 0 ? await readRanges(ask, names, query, plan) : await scanTable(ask, names, query)
@@ -124,7 +124,7 @@ async function chooseIndex(
 async function readRanges(
   ask: RunStatement,
   { entries }: TableNames,
-  { wanted, values, from, limit, isNewestFirst }: PageQuery,
+  { where, values, from, limit, isNewestFirst }: PageQuery,
   plan: IndexPlan,
 ): Promise<readonly ResultRow[]> {
   const { beyond, way } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
@@ -134,7 +134,7 @@ async function readRanges(
 
   const parts = plan.ranges.map(
     (range) =>
-      `(SELECT id, ${stored} FROM ${entries} WHERE id + 0 ${beyond} $1 AND ${range} AND ${wanted} ORDER BY ${order} LIMIT $2)`,
+      `(SELECT id, ${stored} FROM ${entries} WHERE id + 0 ${beyond} $1 AND ${range} AND ${where} ORDER BY ${order} LIMIT $2)`,
   )
   const text = `SELECT e.id::text AS at, ${stored} FROM (${parts.join(' UNION ALL ')}) AS e ORDER BY e.id ${way} LIMIT $2`
   return await ask(text, [from, limit + 1, ...values, ...plan.values])
@@ -144,13 +144,13 @@ async function readRanges(
 async function scanTable(
   ask: RunStatement,
   { entries }: TableNames,
-  { wanted, values, from, limit, isNewestFirst }: PageQuery,
+  { where, values, from, limit, isNewestFirst }: PageQuery,
 ): Promise<readonly ResultRow[]> {
   const { beyond, upTo, way, end } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
   const stored = STORED_COLUMNS.join(', ')
   const text = `WITH slice AS MATERIALIZED (SELECT id FROM ${entries} WHERE id ${beyond} $1 ORDER BY id ${way} LIMIT ${SLICE_ROWS})
     SELECT s.last::text AS last, m.id::text AS at, ${stored} FROM (SELECT ${end}(id) AS last FROM slice) s LEFT JOIN LATERAL (
-      SELECT id, ${stored} FROM ${entries} WHERE id ${beyond} $1 AND id ${upTo} s.last AND ${wanted} ORDER BY id ${way} LIMIT $2) m ON true
+      SELECT id, ${stored} FROM ${entries} WHERE id ${beyond} $1 AND id ${upTo} s.last AND ${where} ORDER BY id ${way} LIMIT $2) m ON true
     ORDER BY m.id ${way}`
 
   const rows: ResultRow[] = []
@@ -169,8 +169,8 @@ async function scanTable(
 export async function countByState(ask: RunStatement, names: TableNames, filter: ListFilter): Promise<StateCounts> {
   const { entries } = names
   const { endpoint, scope } = filter
-  const { wanted, values } = buildFilter(filter, 1, names)
-  const counted = `state, count(*) FILTER (WHERE ${wanted}) AS count`
+  const { where, values } = buildFilter(filter, 1, names)
+  const counted = `state, count(*) FILTER (WHERE ${where}) AS count`
 
   let ranges = listOpenIndexConditions(filter)
   if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
@@ -204,7 +204,7 @@ function buildFilter(
   filter: SqlFilter,
   first: number,
   { entries }: TableNames,
-): { readonly wanted: string; readonly values: unknown[] } {
+): { readonly where: string; readonly values: unknown[] } {
   const { endpoint, scope, kind, operationId, states, keyPrefix, contradicted, flagged, unhandled } = filter
   const values: unknown[] = []
   const conditions = ['true']
@@ -224,7 +224,7 @@ function buildFilter(
     conditions.push(IS_FLAGGED, `(${FLAGGED.hasOwnCause} OR ${hasOtherPayment})`)
   }
 
-  return { wanted: conditions.join(' AND '), values }
+  return { where: conditions.join(' AND '), values }
 }
 
 /**

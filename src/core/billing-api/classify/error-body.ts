@@ -30,7 +30,7 @@ export interface ReceivedError {
    *
    * `readKeyHint` makes a separate, looser guess about the key, which also works for bodies of an unknown shape.
    */
-  readonly about: 'mismatch' | 'in-progress' | 'existing' | 'maybe-existing' | undefined
+  readonly keyIssue: 'mismatch' | 'in-progress' | 'existing' | 'maybe-existing' | undefined
   readonly reply: JsonObject
 }
 
@@ -70,8 +70,8 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
 
   // A 409 is retried, which is safe whatever its message says. Many other framework errors have no code, so check their
   // messages too.
-  const aboutKey = status === 409 ? classifyKeyCodes(codes, status) : classifyKeyPhrases(phrases, duplicates)
-  if (aboutKey || duplicates.length === 0) return { ...error, about: aboutKey }
+  const keyIssue = status === 409 ? classifyKeyCodes(codes, status) : classifyKeyPhrases(phrases, duplicates)
+  if (keyIssue || duplicates.length === 0) return { ...error, keyIssue }
 
   // A validator says "already exists" about any unique field. So trust only a top-level code, and only if the body
   // blames no field and no other object.
@@ -81,10 +81,10 @@ export function readFrameworkError(reply: ResponseText): ReceivedError | undefin
     !mayBlameField &&
     topLevelCodes.some((code) => !/\s/.test(code) && isAlreadyExistsError(normalizePhrase(code))) &&
     duplicates.every((phrase) => isAlreadyExistsError(phrase) && !MENTIONS_PAYMENT_OR_FIELD.test(phrase))
-  return { ...error, about: isProven ? 'existing' : 'maybe-existing' }
+  return { ...error, keyIssue: isProven ? 'existing' : 'maybe-existing' }
 }
 
-function classifyKeyCodes(codes: readonly string[], status: number): ReceivedError['about'] {
+function classifyKeyCodes(codes: readonly string[], status: number): ReceivedError['keyIssue'] {
   return codes.map((code) => classifyKeyError(code, status)).find(Boolean)
 }
 
@@ -95,10 +95,10 @@ function classifyKeyCodes(codes: readonly string[], status: number): ReceivedErr
  * @param duplicates the phrases such as "Event with idempotency key … was already received". They are read as a 400, so
  *   that naming the key does not make them a mismatch.
  */
-function classifyKeyPhrases(phrases: readonly string[], duplicates: readonly string[]): ReceivedError['about'] {
+function classifyKeyPhrases(phrases: readonly string[], duplicates: readonly string[]): ReceivedError['keyIssue'] {
   for (const phrase of phrases) {
-    const about = classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)
-    if (about) return about
+    const keyIssue = classifyKeyError(phrase, duplicates.includes(phrase) ? 400 : 422)
+    if (keyIssue) return keyIssue
   }
 
   return phrases.some((phrase) => REQUEST_IN_PROGRESS.test(phrase)) ? 'in-progress' : undefined
@@ -165,14 +165,15 @@ function toReceivedError(
   const [code] = words
 
   // Check the error's `code` before its `type`, because it is more specific.
-  let about = classifyKeyCodes(words, status)
+  let keyIssue = classifyKeyCodes(words, status)
 
   // Include the message, because Stripe may report a duplicate event without a code.
-  if (!about && [...words.map(normalizeLastSegment), normalizePhrase(String(message))].some(isAlreadyExistsError))
-    about = 'existing'
+  if (!keyIssue && [...words.map(normalizeLastSegment), normalizePhrase(String(message))].some(isAlreadyExistsError))
+    keyIssue = 'existing'
 
   const description = normalizePhrase([message, reply['error']].find((text) => typeof text === 'string') ?? '')
-  if (!about && mentionsDuplicate(description, status) && MENTIONS_WRITE.test(description)) about = 'maybe-existing'
+  if (!keyIssue && mentionsDuplicate(description, status) && MENTIONS_WRITE.test(description))
+    keyIssue = 'maybe-existing'
 
   // NestJS sends a list, with a message for each invalid field.
   const messages = [message].flat().filter((text) => typeof text === 'string')
@@ -180,7 +181,7 @@ function toReceivedError(
   return {
     ...(code === undefined ? {} : { code }),
     ...(messages.length > 0 ? { message: messages.join('; ') } : {}),
-    about,
+    keyIssue,
     reply,
   }
 }

@@ -69,7 +69,7 @@ const KEY_RULES: readonly (readonly [KeyHint, RegExp])[] = [
  * Remarks that a true rejection may add, and that are removed first: "Retry with a new idempotency key", "Please use a
  * different card", "The key can be reused", and "(idempotent replay)".
  */
-const ASIDE =
+const IGNORED_REMARKS =
   /(new|fresh|different|another)_(unique_)?(idempoten|key).*|_(try|use)_a_different.*|.*(can|may)_be_reused(?!.*only).*|idempotent_replay(ed)?_?$/
 /** "Your card was declined", "Insufficient credits" */
 const DECLINE = /card_(was_)?declined|insufficient/
@@ -99,9 +99,9 @@ export function classifyMessages(all: readonly string[], status: number, key: st
   const clauses = messages.flatMap((message) =>
     splitSentences(message.replace(`: ${key}`, '').replaceAll(/[,:] /g, '\n')),
   )
-  const says = (rule: RegExp): boolean => clauses.some((clause) => rule.test(clause))
-  const [hint] = KEY_RULES.find(([, rule]) => says(rule)) ?? []
-  if (hint !== 'mismatch' && says(DECLINE)) return undefined
+  const hasClause = (rule: RegExp): boolean => clauses.some((clause) => rule.test(clause))
+  const [hint] = KEY_RULES.find(([, rule]) => hasClause(rule)) ?? []
+  if (hint !== 'mismatch' && hasClause(DECLINE)) return undefined
   if (hint) return hint
 
   // After the code `idempotency_key_missing`, a message such as "This write needs an Idempotency-Key" is not about reuse.
@@ -115,13 +115,13 @@ export function classifyMessages(all: readonly string[], status: number, key: st
     return first.includes('idempoten') && !MALFORMED_KEY.test(first) && !message.includes(key)
   })
   if (isAboutKey) return status === 409 ? 'used' : 'maybe-used'
-  return status === 409 && says(SUGGESTS_REPEAT) ? 'maybe-used' : undefined
+  return status === 409 && hasClause(SUGGESTS_REPEAT) ? 'maybe-used' : undefined
 }
 
 /** Drops URLs and asides, and splits camel case: "KeyReused. Stop" gives `key_reused` and `stop`. */
 function splitSentences(message: string): string[] {
   const text = message.replaceAll(/([a-z])([A-Z])/g, '$1 $2')
-  return text.split(/[.;!]\s|\n|https?:\S*/).map((sentence) => normalizePhrase(sentence).replace(ASIDE, ''))
+  return text.split(/[.;!]\s|\n|https?:\S*/).map((sentence) => normalizePhrase(sentence).replace(IGNORED_REMARKS, ''))
 }
 
 /**

@@ -94,7 +94,7 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
 
   const name = readName(givenName, 'name')
   mustBe(name !== 'standard', 'name', "a name of your own, because entries of standard() are stored as 'standard'")
-  const { header = NO_KEY_HEADER, field } = readKeyPlace(key)
+  const { header = NO_KEY_HEADER, field } = readKeyLocation(key)
 
   mustBe(typeof checksKeyFirst === 'boolean', 'checksKeyFirst', 'true or false')
   mustBe(typeof keepsRejections === 'boolean', 'keepsRejections', 'true or false')
@@ -189,7 +189,7 @@ export function apiDialect(options: ApiDialectOptions): Dialect {
   return dialect
 }
 
-function readKeyPlace(key: ApiDialectOptions['key']): { readonly header?: string; readonly field?: string } {
+function readKeyLocation(key: ApiDialectOptions['key']): { readonly header?: string; readonly field?: string } {
   if (key === 'none') return {}
   mustBe(
     typeof key === 'object' && key !== null && Object.keys(key).length === 1,

@@ -127,12 +127,12 @@ export function requestPersistence(): Promise<Persistence> {
   return queryPersistence('persist')
 }
 
-async function queryPersistence(question: 'persist' | 'persisted'): Promise<Persistence> {
+async function queryPersistence(method: 'persist' | 'persisted'): Promise<Persistence> {
   const storage = getStorageManager()
   try {
-    const answer = await storage?.[question]?.()
-    if (answer === undefined) return 'unsupported'
-    return answer ? 'persistent' : 'not-granted'
+    const isPersistent = await storage?.[method]?.()
+    if (isPersistent === undefined) return 'unsupported'
+    return isPersistent ? 'persistent' : 'not-granted'
   } catch {
     return 'unsupported'
   }

@@ -23,8 +23,8 @@ export function toSortKey(row: Row): IDBValidKey[] {
   return [row.endpoint, row.scope, row.namedAtMs, row.key]
 }
 
-export function isAfterKey(row: Row, place: IDBValidKey[]): boolean {
-  return indexedDB.cmp(toSortKey(row), place) > 0
+export function isAfterKey(row: Row, position: IDBValidKey[]): boolean {
+  return indexedDB.cmp(toSortKey(row), position) > 0
 }
 
 /**

@@ -22,7 +22,7 @@ export type Change = readonly [
 export type Row = readonly [...Change, scope: string, kind: string, subject: string | null, operationId: string]
 
 /** A stored row: the encoded entry, and the columns that must match it. */
-export type Stored = readonly [
+export type StoredRow = readonly [
   text: string,
   endpoint: string,
   key: string,
@@ -65,7 +65,7 @@ export interface PrunableTask {
 }
 
 export interface RawPage {
-  readonly rows: readonly Stored[]
+  readonly rows: readonly StoredRow[]
   /** The cursor of the next page; `null` at the end. */
   readonly next: string | null
 }
@@ -73,31 +73,34 @@ export interface RawPage {
 /** The input and output of each task that the worker can run. */
 export interface Tasks {
   /** Returns `null` if the row was inserted, and otherwise the conflicting rows. */
-  insert: { ask: { row: Row; seen: readonly (readonly [string, string, number])[] }; answer: readonly Stored[] | null }
-  replace: { ask: { row: Change; isReceipt: boolean }; answer: boolean }
-  remove: { ask: { gone: readonly Removal[] }; answer: boolean }
-  get: { ask: { endpoint: string; key: string }; answer: readonly Stored[] }
-  getByKey: { ask: { key: string }; answer: readonly Stored[] }
-  history: { ask: { scope: string; kind: string; operationId: string }; answer: readonly Stored[] }
-  deliverable: { ask: PageTask & { endpoint: string; scope: string }; answer: RawPage }
-  count: { ask: object; answer: readonly { endpoint: string; scope: string; state: string; count: number }[] }
-  list: { ask: PageTask & { conditions: Conditions; isNewestFirst?: true }; answer: RawPage }
-  countByState: { ask: { conditions: Conditions }; answer: Record<string, number> }
-  prunable: { ask: PrunableTask; answer: RawPage }
-  prunableScopes: { ask: { endpoint: string }; answer: readonly string[] }
-  knowsSince: { ask: { kind: string }; answer: number }
+  insert: {
+    input: { row: Row; seen: readonly (readonly [string, string, number])[] }
+    output: readonly StoredRow[] | null
+  }
+  replace: { input: { row: Change; isReceipt: boolean }; output: boolean }
+  remove: { input: { gone: readonly Removal[] }; output: boolean }
+  get: { input: { endpoint: string; key: string }; output: readonly StoredRow[] }
+  getByKey: { input: { key: string }; output: readonly StoredRow[] }
+  history: { input: { scope: string; kind: string; operationId: string }; output: readonly StoredRow[] }
+  deliverable: { input: PageTask & { endpoint: string; scope: string }; output: RawPage }
+  count: { input: object; output: readonly { endpoint: string; scope: string; state: string; count: number }[] }
+  list: { input: PageTask & { conditions: Conditions; isNewestFirst?: true }; output: RawPage }
+  countByState: { input: { conditions: Conditions }; output: Record<string, number> }
+  prunable: { input: PrunableTask; output: RawPage }
+  prunableScopes: { input: { endpoint: string }; output: readonly string[] }
+  knowsSince: { input: { kind: string }; output: number }
   /** Returns the number of entries in the copy. */
-  backUp: { ask: { target: string }; answer: number }
+  backUp: { input: { target: string }; output: number }
   /** Returns when the backup was made, or `null` if the file is not an unconfirmed backup. */
-  backedUpAt: { ask: object; answer: number | null }
+  backedUpAt: { input: object; output: number | null }
   /** Returns whether the file was an unconfirmed backup. */
-  confirm: { ask: object; answer: boolean }
+  confirm: { input: object; output: boolean }
   /** Has no result message: the worker exits instead. */
-  close: { ask: object; answer: undefined }
+  close: { input: object; output: undefined }
 }
 
 export type Task = {
-  [Name in keyof Tasks]: { readonly id: number; readonly task: Name } & Tasks[Name]['ask']
+  [Name in keyof Tasks]: { readonly id: number; readonly task: Name } & Tasks[Name]['input']
 }[keyof Tasks]
 export type WriteTask = Extract<Task, { task: 'insert' | 'replace' | 'remove' | 'confirm' }>
 export type ReadTask = Exclude<Task, WriteTask | { task: 'close' }>

@@ -4,7 +4,7 @@ import { isOpenState } from '../../model/entry/entry.ts'
 import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
 import { backUp } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'
-import type { Conditions, PrunableTask, RawPage, ReadTask, Stored, Tasks } from './protocol.ts'
+import type { Conditions, PrunableTask, RawPage, ReadTask, StoredRow, Tasks } from './protocol.ts'
 import { ADDED_INDEXES, BACKUP_FORMAT, FILE_FORMAT } from './schema.ts'
 import { toStored } from './writes.ts'
 
@@ -65,11 +65,14 @@ export function runRead(file: JournalFile, reading: PendingRead): unknown {
   }
 }
 
-function selectEntries(file: JournalFile, condition: string, values: SQLInputValue[]): readonly Stored[] {
+function selectEntries(file: JournalFile, condition: string, values: SQLInputValue[]): readonly StoredRow[] {
   return file.all(`SELECT ${COLUMNS} FROM entries WHERE ${condition} ORDER BY id`, values).map(toStored)
 }
 
-function selectDeliverable(file: JournalFile, { endpoint, scope, after, limit }: Tasks['deliverable']['ask']): RawPage {
+function selectDeliverable(
+  file: JournalFile,
+  { endpoint, scope, after, limit }: Tasks['deliverable']['input'],
+): RawPage {
   // The index yields each state's rows in ID order, so SQLite merges the two and stops at the limit.
   const half = `SELECT id, ${COLUMNS} FROM entries WHERE endpoint = ? AND scope = ? AND state = ? AND ${IS_OPEN} AND id > ?`
   const values = [endpoint, scope, 'pending', after, endpoint, scope, 'sending', after, limit + 1]
@@ -85,9 +88,9 @@ function toRawPage(rows: readonly SqliteRow[], limit: number): RawPage {
 }
 
 /** Reads one page. If no index fits, scans the table in slices, so that commits do not wait for the whole scan. */
-function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']['ask']): RawPage | undefined {
+function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']['input']): RawPage | undefined {
   const { conditions, limit, after, isNewestFirst } = task
-  const { sql: wanted, values } = buildConditions(conditions)
+  const { sql: where, values } = buildConditions(conditions)
   const [beyond, order] = isNewestFirst ? ['<', 'ORDER BY id DESC'] : ['>', 'ORDER BY id']
   const lastId = selectLastId(file)
   const isScanning = reading.from !== 0
@@ -107,7 +110,7 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
     const canMergeStates = (usesOpenIndex && isOneScope) || index.name === 'entries_open_by_state'
     const parts = canMergeStates
       ? [...new Set(conditions.states)].map((state) => buildConditions({ ...conditions, states: [state] }))
-      : [{ sql: wanted, values }]
+      : [{ sql: where, values }]
     const ids = parts.map(
       ({ sql }) => `SELECT id FROM entries INDEXED BY ${index.name} WHERE ${index.range} AND id ${beyond} ? ${sql}`,
     )
@@ -121,7 +124,7 @@ function selectPage(file: JournalFile, reading: PendingRead, task: Tasks['list']
 
   reading.from = isNewestFirst ? from - SLICE_ROWS : from + SLICE_ROWS
   const slice = isNewestFirst ? [reading.from, from - 1] : [from + 1, reading.from]
-  const sql = `SELECT id, ${COLUMNS} FROM entries ${prepareScanIndex(file, conditions)} WHERE id BETWEEN ? AND ? ${wanted} ${order} LIMIT ?`
+  const sql = `SELECT id, ${COLUMNS} FROM entries ${prepareScanIndex(file, conditions)} WHERE id BETWEEN ? AND ? ${where} ${order} LIMIT ?`
   reading.rows.push(...file.all(sql, [...slice, ...values, limit + 1 - reading.rows.length]))
 
   const isDone = reading.rows.length > limit || (isNewestFirst ? reading.from <= 1 : reading.from >= lastId)
@@ -134,12 +137,12 @@ function countByState(
   reading: PendingRead,
   conditions: Conditions,
 ): Record<string, number> | undefined {
-  const { sql: wanted, values } = buildConditions(conditions)
+  const { sql: where, values } = buildConditions(conditions)
   const index = prepareIndex(file, conditions)
   const range = index
     ? `INDEXED BY ${index.name} WHERE ${index.range}`
     : `${prepareScanIndex(file, conditions)} WHERE id > ? AND id <= ?`
-  const sql = `SELECT state, count(*) AS count FROM entries ${range} ${wanted} GROUP BY state`
+  const sql = `SELECT state, count(*) AS count FROM entries ${range} ${where} GROUP BY state`
 
   reading.rows.push(...file.all(sql, [...(index?.values ?? [reading.from, reading.from + SLICE_ROWS]), ...values]))
   reading.from += SLICE_ROWS
@@ -202,24 +205,24 @@ function ensureIndex(file: JournalFile, name: keyof typeof ADDED_INDEXES): boole
 
 function buildConditions(conditions: Conditions): { sql: string; values: SQLInputValue[] } {
   const { endpoint, scope, kind, operationId, states } = conditions
-  const wanted: string[] = []
+  const where: string[] = []
   const values: SQLInputValue[] = []
 
   const columns = { endpoint, scope, kind, operation_id: operationId }
   for (const [column, value] of Object.entries(columns)) {
     if (value === null) continue
-    wanted.push(`AND ${column} = ?`)
+    where.push(`AND ${column} = ?`)
     values.push(value)
   }
   if (states !== null) {
-    wanted.push(`AND state IN (${states.map(() => '?').join(', ')})`)
+    where.push(`AND state IN (${states.map(() => '?').join(', ')})`)
     values.push(...states)
   }
 
-  if (conditions.contradicted) wanted.push(`AND ${FLAGGED.isContradicted}`)
-  if (conditions.unhandled) wanted.push(`AND ${FLAGGED.isUnhandled}`)
-  if (conditions.flagged) wanted.push(`AND ${FLAGGED.isFlagged} AND ${buildMayAlertCondition('entries')}`)
-  return { sql: wanted.join(' '), values }
+  if (conditions.contradicted) where.push(`AND ${FLAGGED.isContradicted}`)
+  if (conditions.unhandled) where.push(`AND ${FLAGGED.isUnhandled}`)
+  if (conditions.flagged) where.push(`AND ${FLAGGED.isFlagged} AND ${buildMayAlertCondition('entries')}`)
+  return { sql: where.join(' '), values }
 }
 
 /** The sort key of the previous page's last row. `isLean` is 1 if its request body was already pruned. */

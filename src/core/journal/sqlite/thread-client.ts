@@ -49,11 +49,11 @@ class Thread {
     this.#port = port1
     this.#worker = startWorker(threads, settings, port2)
 
-    port1.on('message', (answers: readonly TaskResult[]) => {
-      const isUnderWay = this.#inbox.length > 0
+    port1.on('message', (results: readonly TaskResult[]) => {
+      const isDraining = this.#inbox.length > 0
       // Not `push(...answers)`, which overflows the stack at about 120,000 arguments.
-      for (const answer of answers) this.#inbox.push(answer)
-      if (!isUnderWay) this.#settleSome()
+      for (const result of results) this.#inbox.push(result)
+      if (!isDraining) this.#settleSome()
     })
     this.#worker.on('error', (error) => {
       this.#cause = error
@@ -68,7 +68,7 @@ class Thread {
           received;
           received = threads.receiveMessageOnPort(port1)
         )
-          for (const answer of received.message as readonly TaskResult[]) this.#inbox.push(answer)
+          for (const result of received.message as readonly TaskResult[]) this.#inbox.push(result)
         port1.close()
         this.#end()
         resolve()
@@ -97,9 +97,9 @@ class Thread {
     await this.#ended
   }
 
-  #keepAlive(isWanted: boolean): void {
+  #keepAlive(shouldRef: boolean): void {
     for (const handle of [this.#worker, this.#port]) {
-      if (isWanted) handle.ref()
+      if (shouldRef) handle.ref()
       else handle.unref()
     }
   }
@@ -124,12 +124,12 @@ class Thread {
   }
 
   #settle(limit: number): void {
-    for (const answer of this.#inbox.splice(0, limit)) {
-      const caller = this.#pending.get(answer.id)
+    for (const result of this.#inbox.splice(0, limit)) {
+      const caller = this.#pending.get(result.id)
       if (!caller) continue
-      this.#pending.delete(answer.id)
-      if ('fault' in answer) caller.reject(toJournalError(answer))
-      else caller.resolve(answer.value)
+      this.#pending.delete(result.id)
+      if ('fault' in result) caller.reject(toJournalError(result))
+      else caller.resolve(result.value)
       caller.onSettled()
     }
     if (this.#pending.size === 0) this.#keepAlive(false)
@@ -172,12 +172,12 @@ export class ThreadClient {
    *
    * @throws {JournalUnavailableError} the journal is closed, or the thread cannot be started
    */
-  request<Name extends keyof Tasks>(task: Name, input: Tasks[Name]['ask']): Promise<Tasks[Name]['answer']> {
+  request<Name extends keyof Tasks>(task: Name, input: Tasks[Name]['input']): Promise<Tasks[Name]['output']> {
     this.assertOpen()
-    const answer = this.#getThread().request(task, input, this.#onSettled)
+    const result = this.#getThread().request(task, input, this.#onSettled)
     this.#pendingCount += 1
     // `Tasks` defines the result type of each task.
-    return answer as Promise<Tasks[Name]['answer']>
+    return result as Promise<Tasks[Name]['output']>
   }
 
   /** Waits for pending calls, then stops the thread unless another journal uses it. */

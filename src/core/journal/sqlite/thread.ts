@@ -17,7 +17,7 @@ process.emitWarning = () => undefined
 
 const { settings, port } = workerData as ThreadData
 const file = new JournalFile(settings)
-const writes = new GroupCommit(file, settings, { receive, answer: sendResults })
+const writes = new GroupCommit(file, settings, { receive, sendResults })
 let reads: PendingRead[] = []
 let isClosing = false
 
@@ -50,25 +50,25 @@ function receive(): void {
   }
 }
 
-function sendResults(answers: readonly TaskResult[]): void {
-  if (answers.length > 0) port.postMessage(answers)
+function sendResults(results: readonly TaskResult[]): void {
+  if (results.length > 0) port.postMessage(results)
 }
 
 function runQueuedReads(): void {
   const now = reads
   reads = []
-  const answers: TaskResult[] = []
+  const results: TaskResult[] = []
   for (const reading of now) {
     const { id } = reading.task
     try {
       const value = readWithRetry(reading)
       if (value === undefined) reads.push(reading)
-      else answers.push({ id, value })
+      else results.push({ id, value })
     } catch (error) {
-      answers.push(toErrorResponse(id, error, settings))
+      results.push(toErrorResponse(id, error, settings))
     }
   }
-  sendResults(answers)
+  sendResults(results)
 }
 
 /** Even a read gets SQLITE_BUSY while another process recovers the file or removes its WAL. */

@@ -2,7 +2,7 @@
 import { COLUMNS, STORED_COLUMNS } from '../sqlite-columns.ts'
 import { confirmBackupFile } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'
-import type { Row, Stored, Tasks, WriteTask } from './protocol.ts'
+import type { Row, StoredRow, Tasks, WriteTask } from './protocol.ts'
 
 const SAME_OPERATION = 'operation_id = ? AND kind = ? AND scope = ? AND subject IS ?'
 const OPERATION_EXISTS = `SELECT 1 FROM entries WHERE ${SAME_OPERATION}`
@@ -21,7 +21,7 @@ export function runWrite(file: JournalFile, task: WriteTask): unknown {
   }
 }
 
-function insert(file: JournalFile, { row, seen }: Tasks['insert']['ask']): readonly Stored[] | null {
+function insert(file: JournalFile, { row, seen }: Tasks['insert']['input']): readonly StoredRow[] | null {
   const [endpoint, key, _version, _state, _prunableFromMs, _isLean, _text, scope, kind, subject, operationId] = row
   const name = [operationId, kind, scope, subject]
   const isNew = seen.length === 0 && !file.statement(OPERATION_EXISTS).get(...name)
@@ -50,7 +50,7 @@ function insertRow(file: JournalFile, row: Row): boolean {
   return file.run(sql, row) === 1
 }
 
-function replace(file: JournalFile, { row }: Tasks['replace']['ask']): boolean {
+function replace(file: JournalFile, { row }: Tasks['replace']['input']): boolean {
   const [endpoint, key, version, state, prunableFromMs, isLean, text] = row
   const sql = `UPDATE entries SET version = ?, state = ?, prunable_from_ms = ?, is_lean = ?, entry = ?
     WHERE key = ? AND endpoint = ? AND version = ?`
@@ -61,7 +61,7 @@ function replace(file: JournalFile, { row }: Tasks['replace']['ask']): boolean {
  * Checks all versions before deleting anything. The transaction is shared with other writes, so it cannot be rolled
  * back after a mismatch.
  */
-function remove(file: JournalFile, { gone }: Tasks['remove']['ask']): boolean {
+function remove(file: JournalFile, { gone }: Tasks['remove']['input']): boolean {
   for (const [endpoint, key, version] of gone) {
     const sql = 'SELECT 1 FROM entries WHERE key = ? AND endpoint = ? AND version = ?'
     if (file.all(sql, [key, endpoint, version]).length === 0) return false
@@ -75,7 +75,7 @@ function remove(file: JournalFile, { gone }: Tasks['remove']['ask']): boolean {
   return true
 }
 
-export function toStored(row: SqliteRow): Stored {
+export function toStored(row: SqliteRow): StoredRow {
   // The STRICT table guarantees the column types.
-  return STORED_COLUMNS.map((column) => row[column]) as unknown as Stored
+  return STORED_COLUMNS.map((column) => row[column]) as unknown as StoredRow
 }

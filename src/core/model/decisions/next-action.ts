@@ -20,15 +20,15 @@ export interface Situation {
    */
   readonly canTakeLease: boolean
   /** Whether this client has the entry's write definition and dialect, which it needs to read responses. */
-  readonly knows: { readonly kind: boolean; readonly dialect: boolean }
+  readonly supports: { readonly kind: boolean; readonly dialect: boolean }
   /** The server deduplicates by operation ID, so a later revision with another card replaces this one. */
   readonly takesByName: boolean
   /** The other revisions of the operation. For revision 1, they are loaded only if `takesByName` is set. */
-  readonly others: readonly JournalEntry[]
+  readonly otherRevisions: readonly JournalEntry[]
   /** How long until the next attempt is due. */
   readonly waitMs: number
   /** Whether a waiting caller's retry limit and deadline allow another attempt after `waitMs`. */
-  readonly isWanted: boolean
+  readonly hasBudget: boolean
   readonly isOnline: boolean
   /** Whether credentials are available. `undefined` if they have not been requested yet. */
   readonly credentials: 'available' | HoldReason | undefined
@@ -36,49 +36,50 @@ export interface Situation {
 
 export type NextAction =
   /** This client has nothing to do now. */
-  | { readonly kind: 'rest' }
+  | { readonly kind: 'stop' }
   | { readonly kind: 'change'; readonly event: EntryEvent }
-  /** Wait until another client's lease ends (`free`), the backoff is over (`due`), or the network is back (`online`). */
-  | { readonly kind: 'wait'; readonly until: 'free' | 'due' | 'online' }
-  | { readonly kind: 'ask-for-credentials' }
+  /** Wait until another client's lease ends (`unleased`), the backoff is over (`due`), or the network is back (`online`). */
+  | { readonly kind: 'wait'; readonly until: 'unleased' | 'due' | 'online' }
+  | { readonly kind: 'get-credentials' }
   | { readonly kind: 'send' }
 
-const REST: NextAction = { kind: 'rest' }
+const STOP: NextAction = { kind: 'stop' }
 
 /** The first rule that matches wins. */
 export function decideNextAction(entry: JournalEntry, situation: Situation): NextAction {
   const { nowMs } = situation
-  if (!isDeliverable(entry)) return REST
+  if (!isDeliverable(entry)) return STOP
 
   // If the clock was set back, correct the entry's timestamps first, because the rules below compare them with it.
-  if (getClockSetBackMs(entry, nowMs) > 0) return toChangeAction({ kind: 'looked-at' })
+  if (getClockSetBackMs(entry, nowMs) > 0) return toChangeAction({ kind: 'clock-checked' })
 
   // Another client is delivering the entry, so a request from this one would be a duplicate.
-  if (isLeasedByOther(entry, situation.owner, nowMs) && !situation.canTakeLease) return { kind: 'wait', until: 'free' }
+  if (isLeasedByOther(entry, situation.owner, nowMs) && !situation.canTakeLease)
+    return { kind: 'wait', until: 'unleased' }
 
   // Another revision with conflicting results may have been paid. Sending this revision could charge twice, so wait for
   // a manual decision.
-  if (situation.others.some((other) => other.contradiction !== null)) return REST
+  if (situation.otherRevisions.some((other) => other.contradiction !== null)) return STOP
 
   const end = findEndEvent(entry, situation)
   if (end) return toChangeAction(end)
 
-  if (!situation.knows.kind || !situation.isWanted) return REST
+  if (!situation.supports.kind || !situation.hasBudget) return STOP
   if (situation.waitMs > 0) return { kind: 'wait', until: 'due' }
 
   // The reason for waiting is stored only if it is new. Otherwise the delivery would write it in an endless loop.
   if (!situation.isOnline)
     return entry.reason === 'offline' ? { kind: 'wait', until: 'online' } : toHoldAction('offline', nowMs)
 
-  if (situation.credentials === undefined) return { kind: 'ask-for-credentials' }
+  if (situation.credentials === undefined) return { kind: 'get-credentials' }
   if (situation.credentials === 'available') return { kind: 'send' }
-  return entry.reason === situation.credentials ? REST : toHoldAction(situation.credentials, nowMs)
+  return entry.reason === situation.credentials ? STOP : toHoldAction(situation.credentials, nowMs)
 }
 
 /** The event that ends the delivery without another attempt, if there is one. */
 function findEndEvent(entry: DeliverableEntry, situation: Situation): EntryEvent | undefined {
   // Another revision succeeded, or the customer has since chosen another card.
-  const isSuperseded = situation.others.some(
+  const isSuperseded = situation.otherRevisions.some(
     (other) => other.state === 'succeeded' || (situation.takesByName && other.revision > entry.revision),
   )
   if (isSuperseded) {
@@ -100,7 +101,7 @@ function findEndEvent(entry: DeliverableEntry, situation: Situation): EntryEvent
     return { kind: 'ended', reason: isOnlyEarlierJournalInDoubt ? 'may-predate-journal' : 'window-over' }
   }
 
-  if (!situation.knows.dialect) return { kind: 'ended', reason: 'dialect-missing' }
+  if (!situation.supports.dialect) return { kind: 'ended', reason: 'dialect-missing' }
 
   // Without an idempotency key, resending a request that may have succeeded could charge twice.
   if (!entry.keyed && entry.state === 'sending') return { kind: 'ended', reason: 'takes-no-key' }

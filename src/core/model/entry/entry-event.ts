@@ -9,11 +9,11 @@ export type EntryEvent =
   /**
    * Changes nothing, except that the entry's timestamps are corrected if the clock was set back (as on every event).
    */
-  | { readonly kind: 'looked-at' }
+  | { readonly kind: 'clock-checked' }
   /** The client releases its lease. */
   | { readonly kind: 'released' }
   /** A repeated call passes an event time, which may be earlier than the stored one. */
-  | { readonly kind: 'dated'; readonly eventAtMs: number; readonly mayPredateJournal: boolean }
+  | { readonly kind: 'backdated'; readonly eventAtMs: number; readonly mayPredateJournal: boolean }
   /** An attempt begins. This is stored before the request is sent, so that a crash cannot hide it. */
   | { readonly kind: 'began'; readonly claim: Claim }
   /** The attempt was stopped before its request was sent. */
@@ -47,6 +47,6 @@ export type EntryEvent =
   | { readonly kind: 'ended'; readonly reason: UnknownReason }
   | { readonly kind: 'canceled'; readonly by: CanceledEntry['by'] }
   /** Evidence that `judgeEvidence` has accepted. */
-  | { readonly kind: 'evidence'; readonly evidence: Evidence; readonly take: 'applied' | 'not-applied' | 'miss' }
+  | { readonly kind: 'evidence'; readonly evidence: Evidence; readonly treatAs: 'applied' | 'not-applied' | 'miss' }
   /** A call reopens a canceled entry, with the same key and possibly a different body. */
-  | { readonly kind: 'reopened'; readonly wanted: EntryDraft }
+  | { readonly kind: 'reopened'; readonly draft: EntryDraft }

@@ -37,18 +37,18 @@ export function isUnhandled(entry: JournalEntry): boolean {
  * application had a handler gets none. Otherwise a newly added `onSettled` would run for old payments.
  *
  * @param before the stored version, or `undefined` for a new entry
- * @param isWanted this client has a handler for the kind, or an earlier revision has a handler state
+ * @param needsHandler this client has a handler for the kind, or an earlier revision has a handler state
  * @returns the handler state to store with `next`, or `undefined` to store `next` unchanged
  */
 export function decideNextHandlerState(
   before: JournalEntry | undefined,
   next: JournalEntry,
-  isWanted: boolean,
+  needsHandler: boolean,
 ): HandlerState | undefined {
   const handlerState = getHandlerState(before)
   if (!before || !handlerState) {
     const staysFinal = before && isFinal(before) && isFinal(next)
-    return isWanted && !staysFinal ? { unseen: true } : undefined
+    return needsHandler && !staysFinal ? { unseen: true } : undefined
   }
 
   const isHandlerStateCurrent = getHandlerState(next) && getOutcomeId(before) === getOutcomeId(next)

@@ -78,11 +78,11 @@ function isTurnedAway(next: JournalEntry, event: EntryEvent): boolean {
 
 function applyEvent(entry: JournalEntry, event: EntryEvent, nowMs: number): JournalEntry {
   switch (event.kind) {
-    case 'looked-at':
+    case 'clock-checked':
       return entry
     case 'released':
       return entry.claim ? { ...entry, claim: null } : entry
-    case 'dated':
+    case 'backdated':
       return applyEventTime(entry, event.eventAtMs, event.mayPredateJournal)
     case 'began':
       return isDeliverable(entry) ? applyAttemptStart(entry, event.claim, nowMs) : entry
@@ -101,11 +101,11 @@ function applyEvent(entry: JournalEntry, event: EntryEvent, nowMs: number): Jour
     case 'canceled':
       return applyCancel(entry, event.by, nowMs)
     case 'evidence':
-      return applyEvidenceEvent(entry, event.evidence, event.take, nowMs)
+      return applyEvidenceEvent(entry, event.evidence, event.treatAs, nowMs)
     case 'reopened': {
       // An entry past its send deadline counts as canceled, even if that is not stored yet.
       const canReopen = (entry.state === 'canceled' && !entry.contradiction) || isPastSendBefore(entry, nowMs)
-      return canReopen ? reopenEntry(entry, event.wanted, nowMs) : entry
+      return canReopen ? reopenEntry(entry, event.draft, nowMs) : entry
     }
     default:
       throw new UnreachableError(event)
@@ -179,15 +179,15 @@ function applyEventTime(entry: JournalEntry, eventAtMs: number, mayPredateJourna
   return predates && next.state === 'pending' ? { ...next, state: 'sending', reason: 'not-yet-tried' } : next
 }
 
-function reopenEntry(entry: JournalEntry, wanted: EntryDraft, nowMs: number): JournalEntry {
-  const mayPredateJournal = entry.mayPredateJournal || wanted.mayPredateJournal
+function reopenEntry(entry: JournalEntry, draft: EntryDraft, nowMs: number): JournalEntry {
+  const mayPredateJournal = entry.mayPredateJournal || draft.mayPredateJournal
   return {
     ...getEntryBase(entry),
-    ...wanted,
+    ...draft,
     namedAtMs: entry.namedAtMs,
-    eventAtMs: getEarliest(entry.eventAtMs, wanted.eventAtMs),
+    eventAtMs: getEarliest(entry.eventAtMs, draft.eventAtMs),
     mayPredateJournal,
-    window: { ...wanted.window, startAtMs: getEarliest(entry.window.startAtMs, wanted.window.startAtMs) },
+    window: { ...draft.window, startAtMs: getEarliest(entry.window.startAtMs, draft.window.startAtMs) },
     state: mayPredateJournal ? 'sending' : 'pending',
     reason: 'not-yet-tried',
     nextAttemptAtMs: nowMs,

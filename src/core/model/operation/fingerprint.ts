@@ -37,14 +37,14 @@ export function createFingerprint(fields: JsonObject): Fingerprint {
  * The sorted names of the fields in which a call differs from a stored fingerprint. Ignores `volatileFields`, which are
  * allowed to differ.
  *
- * @param asked the values from which `other` was computed, so that equivalent values such as `eur` and `EUR` compare as
- *   equal
+ * @param givenFields the values from which `other` was computed, so that equivalent values such as `eur` and `EUR`
+ *   compare as equal
  */
 export function findDifferingFields(
   stored: Fingerprint,
   other: Fingerprint,
   volatileFields: readonly string[],
-  asked: JsonObject = {},
+  givenFields: JsonObject = {},
 ): readonly string[] {
   const names = new Set([...Object.keys(stored), ...Object.keys(other)])
   return [...names]
@@ -53,8 +53,8 @@ export function findDifferingFields(
         stored[name] !== other[name] &&
         !volatileFields.includes(name) &&
         !(
-          Object.hasOwn(asked, name) &&
-          listEquivalentForms(name, asked[name] ?? null).some((text) => getDigest(text) === stored[name])
+          Object.hasOwn(givenFields, name) &&
+          listEquivalentForms(name, givenFields[name] ?? null).some((text) => getDigest(text) === stored[name])
         ),
     )
     .sort()

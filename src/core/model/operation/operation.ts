@@ -146,7 +146,7 @@ export interface Operation {
   readonly subject: string | null
   readonly fields: JsonObject
   /** The fields that the caller gave. */
-  readonly asked: JsonObject
+  readonly givenFields: JsonObject
   readonly fingerprint: Fingerprint
   /** The event time from the parameters, if they have one. */
   readonly occurredAtMs: number | undefined
@@ -193,11 +193,11 @@ export function readOperation<P extends object>(
   // The fingerprint covers only what the caller passed. It leaves out defaults, or a changed default would make a
   // repeated call conflict with the stored one. It includes parameters that `readParams` renames.
   const record = params as Readonly<Record<string, unknown>>
-  const asked = Object.create(null) as Record<string, JsonValue>
+  const givenFields = Object.create(null) as Record<string, JsonValue>
   // Inherited fields count too, such as the getters of a class: `readParams` sees them as well.
-  for (const name in fields) if (record[name] !== undefined) asked[name] = fields[name] ?? null
+  for (const name in fields) if (record[name] !== undefined) givenFields[name] = fields[name] ?? null
   for (const [name, value] of Object.entries(record)) {
-    if (value !== undefined && !definition.isLeftOut?.(name, value)) asked[name] ??= readJson(value, name)
+    if (value !== undefined && !definition.isLeftOut?.(name, value)) givenFields[name] ??= readJson(value, name)
   }
 
   const { kind, subject, eventTime } = definition
@@ -206,8 +206,8 @@ export function readOperation<P extends object>(
     kind,
     subject: subject === undefined ? null : readName(fields[subject], subject),
     fields,
-    asked,
-    fingerprint: createFingerprint(asked),
+    givenFields,
+    fingerprint: createFingerprint(givenFields),
     occurredAtMs: occurredAt === undefined ? undefined : readTimeMs(occurredAt, eventTime ?? '', nowMs),
   }
 }

@@ -48,7 +48,7 @@ const PAID_VALUES = [
 ]
 
 /** Add nothing here: a new stem can hold the paid charges of a program that works. */
-const SOUNDS_UNPAID = {
+const UNPAID_STEMS = {
   running: /wait|pending|progress|processing|paying|init|queue/,
   lacksAStep: /hold|auth|requir|need|due|draft|incomplete/,
   failed: /fail|error|declin|deny|deni|reject|refus|invalid/,
@@ -79,8 +79,9 @@ export function readReceiptStatus(receipt: ReceiptBody, kind: string, statuses: 
   const isMapped = findCustomMeaning(receipt.status ?? '', statuses) !== undefined
   const reading = isMapped ? PAID : readChargeStatus(receipt, statuses)
 
-  const objection = holdsOthers(statuses) && reading.meaning === 'applied' && findObjection(receipt, statuses)
-  return objection ? { isKnown: false, meaning: 'processing', field: objection } : reading
+  const conflictingField =
+    holdsOthers(statuses) && reading.meaning === 'applied' && findConflictingField(receipt, statuses)
+  return conflictingField ? { isKnown: false, meaning: 'processing', field: conflictingField } : reading
 }
 
 /** Whether `'*'` is set to hold unknown statuses, but this charge has none, and so counts as paid. */
@@ -146,7 +147,7 @@ function readChargeStatus(receipt: ReceiptBody, statuses: Statuses): StatusReadi
 }
 
 /** Finds a field that speaks against a status that means paid. */
-function findObjection(receipt: ReceiptBody, statuses: Statuses): StatusField | undefined {
+function findConflictingField(receipt: ReceiptBody, statuses: Statuses): StatusField | undefined {
   if (receipt.reply['paid'] === false) return { name: 'paid', value: 'false' }
 
   return listStatusFields(receipt)
@@ -175,5 +176,5 @@ function isFailed(status: string): boolean {
 
 function isLikelyUnpaid(status: string): boolean {
   const matches = (pattern: RegExp): boolean => pattern.test(normalizeStatus(status))
-  return Object.values(SOUNDS_UNPAID).some(matches) && !Object.values(MAY_BE_PAID).some(matches)
+  return Object.values(UNPAID_STEMS).some(matches) && !Object.values(MAY_BE_PAID).some(matches)
 }

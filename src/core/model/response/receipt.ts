@@ -19,12 +19,12 @@ export function pickExpectedFields(fields: JsonObject, repeated: readonly string
  */
 export function matchesRequest(expected: JsonObject, receipt: Receipt): boolean {
   const fields: JsonObject = receipt.isDescribed ? { ...receipt } : receipt.reply
-  return Object.entries(expected).every(([name, asked]) => {
+  return Object.entries(expected).every(([name, sent]) => {
     const actual = fields[name]
-    if (actual === undefined || actual === null || actual === asked) return true
+    if (actual === undefined || actual === null || actual === sent) return true
     // Some servers return the expanded customer object instead of its ID.
-    if (typeof asked === 'string' && isJsonObject(actual)) return parseId(actual['id'] ?? actual['_id']) === asked
-    const comparable = toComparable(asked)
+    if (typeof sent === 'string' && isJsonObject(actual)) return parseId(actual['id'] ?? actual['_id']) === sent
+    const comparable = toComparable(sent)
     const other = toComparable(actual)
     if (comparable === other) return true
     if (name === 'currency') return comparable.toLowerCase() === other.toLowerCase()

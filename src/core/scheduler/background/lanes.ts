@@ -18,8 +18,8 @@ export function chooseLane(facts: LaneFacts): Lane | 'wait' {
 
   // The lanes take turns. But a retry may hang, so while first attempts wait, retries get one slot, and not the only
   // one, unless they have to test a failing server.
-  const mayRetryLead = (facts.maxConcurrency > 1 && facts.retriesInFlight === 0) || facts.isFirstBackingOff
-  return facts.lastLane === 'first' && mayRetryLead ? 'retry' : 'first'
+  const mayRetryGoFirst = (facts.maxConcurrency > 1 && facts.retriesInFlight === 0) || facts.isFirstBackingOff
+  return facts.lastLane === 'first' && mayRetryGoFirst ? 'retry' : 'first'
 }
 
 export function getLane({ attempts }: QueueItem): Lane {

@@ -4,7 +4,7 @@ import { HOUR_MS } from '../../util/time.ts'
 import { getNextPollMs, MIN_POLL_INTERVAL_MS } from './poll.ts'
 
 /** A scan that leaves entries in the queue delays the next by this much for each, to bound the cost of a backlog. */
-const REST_PER_ENTRY_MS = 5
+const DELAY_PER_ENTRY_MS = 5
 
 export class ScanSchedule {
   /** When a scan is wanted before the next regular poll. */
@@ -62,6 +62,6 @@ export class ScanSchedule {
     this.#isScanning = false
     this.#requestedAtMs = Math.min(this.#requestedAtMs, nextEntryAtMs)
     this.#nextPollAtMs = getNextPollMs(nowMs)
-    this.#notBeforeMs = nowMs + MIN_POLL_INTERVAL_MS + REST_PER_ENTRY_MS * queued
+    this.#notBeforeMs = nowMs + MIN_POLL_INTERVAL_MS + DELAY_PER_ENTRY_MS * queued
   }
 }

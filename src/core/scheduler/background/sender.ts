@@ -132,7 +132,7 @@ export class Sender {
     // While retries get error responses, writes that have just failed go last, because one more error of an older write
     // does not lengthen the backoff (`isFreeRetry`). A timeout does, so then they must not wait behind writes that hang.
     if (queue.nextDueAtMs <= nowMs) queue.sort(nowMs, retry.failure === 'error' ? throttle.recoveredAtMs : Infinity)
-    if (this.#stops.isWary) this.#stops.updateWariness(queue.has('first'))
+    if (this.#stops.isAvoidingSuspects) this.#stops.updateAvoidance(queue.has('first'))
     this.credentials.endIfResponded(this.#deliveries.pause.responses)
 
     for (;;) {
@@ -151,9 +151,10 @@ export class Sender {
 
       // In a backoff or after a timeout, only one route or customer may be broken. So send a write of another kind or
       // customer next. Take the newest, because older writes may share the fault of those that have failed.
-      const isWary =
-        lane === 'first' && (this.#stops.isWary || throttle.isSerial('first') || first.failure === 'timeout')
-      this.#begin(isWary ? queue.takeBest(this.#stops.getSuspicion) : queue.take(lane, nowMs), 'due')
+      const isAvoidingSuspects =
+        lane === 'first' &&
+        (this.#stops.isAvoidingSuspects || throttle.isSerial('first') || first.failure === 'timeout')
+      this.#begin(isAvoidingSuspects ? queue.takeBest(this.#stops.getSuspicion) : queue.take(lane, nowMs), 'due')
     }
   }
 
@@ -182,8 +183,8 @@ export class Sender {
       while (this.#inFlight.size >= throttle.maxConcurrency) await Promise.race(this.#inFlight.values())
 
       const isExpired = item.expiryMs <= journal.clock.nowMs()
-      const isWanted = isFirst || isExpired || item.hasSendDeadline || pause.responses > responses
-      if (!isWanted || !this.#queue.remove(item)) continue
+      const shouldRelease = isFirst || isExpired || item.hasSendDeadline || pause.responses > responses
+      if (!shouldRelease || !this.#queue.remove(item)) continue
 
       this.#begin(item, 'urgent')
       if (isFirst && !isExpired) await this.#inFlight.get(item.key)

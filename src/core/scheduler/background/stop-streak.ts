@@ -6,7 +6,7 @@
 import type { Throttle } from '../../delivery/throttle.ts'
 import type { Runtime } from '../../runtime.ts'
 import { MAX_STOPS_IN_A_ROW } from '../outage.ts'
-import type { Origin } from '../outage.ts'
+import type { FaultDomain } from '../outage.ts'
 
 /** Two minutes of an outage then cost four writes at most, besides the ten or so that are sent before it is noticed. */
 const MIN_PAUSE_MS = 25_000
@@ -32,10 +32,10 @@ export class StopStreak {
   readonly #runtime: Runtime
   /** When the attempts of the latest stops began, in wall time. */
   #stopsAtMs: number[] = []
-  #suspects: Origin[] = []
+  #suspects: FaultDomain[] = []
   /** `untilMs` is monotonic. `succeededAtMs` is the time of the last success, so a new success ends the pause. */
   #pause: { readonly untilMs: number; readonly succeededAtMs: number } | undefined
-  #isWary = false
+  #isAvoidingSuspects = false
 
   constructor(throttle: Throttle, runtime: Runtime, shared: SharedPause | undefined) {
     this.#shared = shared
@@ -53,19 +53,19 @@ export class StopStreak {
    * Set from a streak of stops until its pause is over and no first attempt is due. Writes that resemble the stopped ones go
    * last meanwhile, because each return to them would cost a pause.
    */
-  get isWary(): boolean {
-    return this.#isWary
+  get isAvoidingSuspects(): boolean {
+    return this.#isAvoidingSuspects
   }
 
-  updateWariness(isFirstAttemptDue: boolean): void {
-    this.#isWary &&= isFirstAttemptDue || this.waitMs > 0
+  updateAvoidance(isFirstAttemptDue: boolean): void {
+    this.#isAvoidingSuspects &&= isFirstAttemptDue || this.waitMs > 0
   }
 
   /**
    * How much a write resembles those that have failed: 0 for another kind, 1 for another customer, and otherwise 2. If
    * only one route or customer is broken, the test after a pause must not be spent on it again.
    */
-  readonly getSuspicion = ({ kind, customer }: Origin): number =>
+  readonly getSuspicion = ({ kind, customer }: FaultDomain): number =>
     Number(this.#suspects.some((one) => one.kind === kind)) +
     Number(this.#suspects.some((one) => one.kind === kind && one.customer === customer))
 
@@ -74,8 +74,8 @@ export class StopStreak {
   }
 
   /** Takes note of a write that has stopped, or whose first attempt has failed. */
-  addSuspect(origin: Origin): void {
-    this.#suspects = [...this.#suspects, origin].slice(-MAX_SUSPECTS)
+  addSuspect(domain: FaultDomain): void {
+    this.#suspects = [...this.#suspects, domain].slice(-MAX_SUSPECTS)
   }
 
   /**
@@ -91,7 +91,7 @@ export class StopStreak {
     if (this.#stopsAtMs.length < MAX_STOPS_IN_A_ROW) return false
 
     this.#pause = { untilMs: this.#runtime.monotonicMs() + drawPauseMs(this.#runtime), succeededAtMs }
-    this.#isWary = true
+    this.#isAvoidingSuspects = true
     return true
   }
 

@@ -6,14 +6,14 @@ import type { JournalEntry } from '../../model/entry/entry.ts'
 const MIN_HANG_MS = 1000
 
 /** Since when an entry has waited, in wall time. */
-export interface Waiting {
+export interface WaitTimes {
   /** Its last attempt, or else its creation. */
   readonly sinceMs: number
   /** Its last attempt that got a response or waited for one, or else its creation. */
   readonly triedAtMs: number
 }
 
-export function getWaiting(entry: JournalEntry): Waiting {
+export function getWaitTimes(entry: JournalEntry): WaitTimes {
   const real = entry.attempts.findLast(
     ({ status, beganAtMs, endedAtMs = beganAtMs }) => status !== undefined || endedAtMs - beganAtMs >= MIN_HANG_MS,
   )
@@ -27,13 +27,13 @@ export function getWaiting(entry: JournalEntry): Waiting {
  *
  * @param items sorted by `sinceMs`
  */
-export function orderFairly<T extends Waiting>(items: readonly T[]): T[] {
+export function orderFairly<T extends WaitTimes>(items: readonly T[]): T[] {
   const byRealAttempt = [...items].sort((a, b) => a.triedAtMs - b.triedAtMs)
   return interleave(items, byRealAttempt)
 }
 
 /** The entry with the fewest attempts, which is most likely a good one, alternates with the order of `orderFairly`. */
-export function orderRetries<T extends Waiting & { readonly attempts: number }>(items: readonly T[]): T[] {
+export function orderRetries<T extends WaitTimes & { readonly attempts: number }>(items: readonly T[]): T[] {
   const fair = orderFairly([...items].sort((a, b) => a.sinceMs - b.sinceMs))
   const byAttempts = [...fair].sort((a, b) => a.attempts - b.attempts)
   return interleave(fair, byAttempts)

@@ -5,7 +5,7 @@ import type { DeliveryResult } from '../../delivery/waiters.ts'
  * What a round gives each entry: its first attempt, one more after a rate limit, or the rest of a call's attempts.
  * A `test` is one attempt in spite of the brake.
  */
-export type Round = 'first' | 'paced' | 'rest' | 'test'
+export type Round = 'first' | 'paced' | 'last' | 'test'
 
 export interface TurnFacts {
   readonly round: Round
@@ -34,7 +34,7 @@ export function decidePlacement(result: DeliveryResult, facts: TurnFacts): Place
   if (!facts.hasTime) return { kind: 'waiting' }
 
   const hasAttemptsLeft = facts.sent < facts.maxAttempts
-  const canRetry = hasAttemptsLeft && facts.round !== 'rest' && isWorthRetrying(result, facts)
+  const canRetry = hasAttemptsLeft && facts.round !== 'last' && isWorthRetrying(result, facts)
   if (!facts.isLimited) return { kind: canRetry ? 'later' : 'waiting' }
 
   // A 429 leaves a charge `pending`, so its time limit keeps running.

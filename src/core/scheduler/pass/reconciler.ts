@@ -33,7 +33,7 @@ export class PassReconciler {
     const period = { fromMs: nowMs, untilMs: nowMs + this.#plan.deadlineMs }
     const hasBackoff = billingApi.settings.dialects.some((dialect) => dialect.isResting !== undefined)
 
-    const looking = reconcileWithDialects(this.#context, {
+    const lookUps = reconcileWithDialects(this.#context, {
       skipResting: hasBackoff ? period : undefined,
       concurrency: throttle.maxConcurrency,
       isOver: () => this.#isOver() || journal.clock.monotonicMs() >= untilMs,
@@ -42,7 +42,7 @@ export class PassReconciler {
     })
 
     // `close()` waits for the pass, and a look-up is only a read that the next pass repeats.
-    const lookingUntilClosed = raceDeadline(journal.clock, looking, Infinity, journal.closing)
-    await raceDeadline(journal.clock, lookingUntilClosed, this.#plan.endsAtMs, this.#plan.signal)
+    const lookUpsUntilClosed = raceDeadline(journal.clock, lookUps, Infinity, journal.closing)
+    await raceDeadline(journal.clock, lookUpsUntilClosed, this.#plan.endsAtMs, this.#plan.signal)
   }
 }
