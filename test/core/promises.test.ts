@@ -60,17 +60,18 @@ describe('stored before it is sent', () => {
   test('has the key in the journal by the time that it calls fetch', async () => {
     const { openClient } = setUp()
     const reader = openClient('laptop')
-    let storedKey: string | undefined
+    const storedKeys: (string | undefined)[] = []
     const billing = openClient('laptop', {
       async fetch(url, init) {
-        storedKey = (await reader.find({ kind: 'charge', ...order }))?.key
+        const stored = await reader.find({ kind: 'charge', ...order })
+        storedKeys.push(stored?.key)
         return await fetch(url, init)
       },
     })
 
     const outcome = await billing.charge(payment, order)
 
-    expect(storedKey).toBe(outcome.key)
+    expect(storedKeys).toEqual([outcome.key])
   })
 
   test('finishes a charge after a restart, and reports it to onSettled', async () => {
