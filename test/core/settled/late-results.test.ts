@@ -16,7 +16,7 @@ import { advanceTime, BASE_URL, coffee, listAllEntries, SCOPE, settled, virtualT
 import { createJournalError, interceptJournal, startCrashableClient } from '../delivery/fault-injection.ts'
 import type { CrashPoint } from '../delivery/fault-injection.ts'
 import { byAda, declined, fail, hang, listAlerts, MINUTE_MS, order, orderRef, setUpShop } from './shop.ts'
-import { signedOut, withoutHandler } from './shop.ts'
+import { signedOut, sleep, withoutHandler } from './shop.ts'
 
 virtualTime()
 
@@ -28,6 +28,8 @@ const orderSucceeded = 'order-1 succeeded'
 describe('the handler of a successful charge', () => {
   test('runs before the call returns, and not again for a repeated call', async () => {
     const { billing, shop, journal } = setUpShop()
+    // An instant handler would finish first even if the call did not wait for it.
+    shop.work = () => sleep(1000)
     billing.start()
 
     const handledOnReturn = await settled(billing.charge(coffee, order).then(() => [...shop.handled]))
