@@ -315,6 +315,7 @@ describe('concurrent calls for one operation', () => {
     const longCall = billing.charge(coffee, { ...order, deadlineMs: 50 * SECOND_MS })
 
     expect(await settled(shortCall)).toMatchObject({ status: 'unknown', attempts: 1 })
+    expect(fakeApi.ledger.requests, 'while the first attempt is in flight').toHaveLength(1)
     expect(await settled(longCall)).toMatchObject({ status: 'succeeded', attempts: 3 })
     expect(fakeApi.ledger.requests).toHaveLength(3)
   })

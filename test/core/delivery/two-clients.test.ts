@@ -31,8 +31,8 @@ const MINUTE_MS = 60_000
 /** The default of `retry.attemptTimeoutMs`. */
 const ATTEMPT_TIMEOUT_MS = 30_000
 const SLOW_REQUEST_MS = ATTEMPT_TIMEOUT_MS - SECOND_MS
-/** Enough to wait out a Retry-After of five seconds, but far too short for a lease to expire. */
-const MAX_HANDOVER_MS = 10_000
+/** How long a call waits for another client's lease before it sends the request itself. */
+const TAKEOVER_MS = 3000
 
 /** Wraps a journal so that it reports every lease holder as gone, which lets a client take over at once. */
 function ignoreLeases(journal: JournalStore): JournalStore {
@@ -58,8 +58,10 @@ describe('overlapping deliveries in one client', () => {
   test('concurrent resume() calls share one run, and send each entry once', async () => {
     const backlogSize = 20
     let countOpenCalls = 0
+    let listCalls = 0
     const journal = interceptJournal(memoryJournal(), (call, run) => {
       if (call.method === 'countOpen') countOpenCalls += 1
+      if (call.method === 'listDeliverable') listCalls += 1
       return run()
     })
     const { billing, fakeApi } = setUp({ journal })
@@ -67,6 +69,7 @@ describe('overlapping deliveries in one client', () => {
 
     const [first, second] = await settled(Promise.all([billing.resume(), billing.resume()]))
 
+    expect(listCalls, 'reads of the backlog').toBe(1)
     expect(countOpenCalls, 'one for the run, and one to check for newer entries').toBe(2)
     expect(first).toMatchObject({ total: backlogSize, succeeded: backlogSize })
     expect(second).toEqual(first)
@@ -85,10 +88,15 @@ describe('overlapping deliveries in one client', () => {
 
       expect(fakeApi.ledger.requests).toHaveLength(0)
 
+      const attemptBegan = new Promise<void>((resolve) => {
+        billing.subscribe(({ type }) => {
+          if (type === 'attempt-began') resolve()
+        })
+      })
       vi.stubGlobal('navigator', { onLine: true })
       page.fire('online', 'visibilitychange', 'pageshow')
-      await advanceTime(500)
-      // The requests are still in flight.
+      // Background delivery starts after a random delay. The next events must arrive while a request is in flight.
+      await settled(attemptBegan)
       page.fire('pageshow', 'online')
       const resumed = billing.resume()
       await advanceTime(MINUTE_MS)
@@ -135,7 +143,8 @@ describe('clients that work through the same backlog', () => {
   })
 
   test('send each entry once with start()', async () => {
-    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 100 } })
+    // The clients send at random times. Slow responses make sure that they meet entries that are still in flight.
+    const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 3000 } })
     await addPendingCharges(billing, backlogSize)
 
     const stops = [billing, anotherClient(), anotherClient()].map((client) => client.start())
@@ -254,7 +263,9 @@ describe('a second client that calls an unfinished operation', () => {
     await advanceTime(SECOND_MS)
 
     const secondCall = anotherClient().charge(coffee, order)
+    await advanceTime(18 * SECOND_MS)
 
+    expect(fakeApi.ledger.requests, 'a second before Retry-After has passed').toHaveLength(1)
     expect(await settled(secondCall)).toMatchObject({ status: 'succeeded', attempts: 2 })
     expect(await settled(firstCall)).toMatchObject({ status: 'succeeded' })
     expect(fakeApi.ledger.requests).toHaveLength(2)
@@ -282,7 +293,7 @@ describe('a second client that calls an unfinished operation', () => {
     expect(entry?.attempts[0]).toMatchObject({ result: 'succeeded' })
   })
 
-  test('sends the request after the lease of a crashed client expires', async () => {
+  test('takes over from a crashed client after three seconds, long before its lease expires', async () => {
     const { billing, anotherClient, fakeApi } = setUp({
       client: {
         fetch: () => new Promise<never>(() => {}),
@@ -294,15 +305,19 @@ describe('a second client that calls an unfinished operation', () => {
 
     const longerThanLeaseMs = 2_000_000
     const next = anotherClient({ fetch: fakeApi.fetch, retry: { deadlineMs: longerThanLeaseMs } })
+    const startedAtMs = performance.now()
     const outcome = await settled(next.charge(coffee, order))
+    const waitedMs = performance.now() - startedAtMs
 
     expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })
+    expect(waitedMs).toBeGreaterThanOrEqual(TAKEOVER_MS)
+    expect(waitedMs).toBeLessThan(TAKEOVER_MS + SECOND_MS)
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
   test('does not wait for the lease of a client that was closed between attempts', async () => {
     const { billing, anotherClient } = setUp({
-      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '5' } })] },
+      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '1' } })] },
     })
     const charging = billing.charge(coffee, order)
     await advanceTime(100)
@@ -315,12 +330,12 @@ describe('a second client that calls an unfinished operation', () => {
     const outcome = await settled(anotherClient().charge(coffee, order))
 
     expect(outcome).toMatchObject({ status: 'succeeded' })
-    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(MAX_HANDOVER_MS)
+    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(TAKEOVER_MS)
   })
 
   test('does not wait for the lease of a call that was aborted between attempts', async () => {
     const { billing, anotherClient, fakeApi } = setUp({
-      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '5' } })] },
+      fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '1' } })] },
     })
     const controller = new AbortController()
     const charging = billing.charge(coffee, { ...order, signal: controller.signal }).catch(() => {})
@@ -333,7 +348,7 @@ describe('a second client that calls an unfinished operation', () => {
     const outcome = await settled(anotherClient().charge(coffee, order))
 
     expect(outcome).toMatchObject({ status: 'succeeded' })
-    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(MAX_HANDOVER_MS)
+    expect(performance.now() - startedAtMs, 'time waited').toBeLessThan(TAKEOVER_MS)
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 })
