@@ -45,7 +45,7 @@ export function paystack(options: ProviderOptions): Dialect {
               currency: currency.toUpperCase(),
               metadata: { order_id: call.operationId },
             },
-            refused: ['authorization_code', 'plan'],
+            forbidden: ['authorization_code', 'plan'],
           })
 
           const { email } = body
