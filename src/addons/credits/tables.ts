@@ -50,24 +50,24 @@ export class Tables {
   readonly reads: BatchHandler<Read, Snapshot> = {
     kind: 'read',
     isRead: true,
-    marksOf: () => [],
+    getRowIds: () => [],
     sizeOf: ({ keys }) => keys.length * 100,
-    run: (query, asks) =>
+    run: (query, jobs) =>
       this.read(
         this.#preferProcedures(query),
-        asks.map(({ ask }) => ask),
+        jobs.map(({ input }) => input),
       ),
   }
 
   readonly writes: BatchHandler<Write, boolean> = {
     kind: 'write',
     isRead: false,
-    marksOf: ({ account }) => [account],
+    getRowIds: ({ account }) => [account],
     sizeOf: ({ change }) => (change.entries.length + change.account.lots.length + change.account.holds.length) * 200,
-    run: (query, asks, lockMs) =>
+    run: (query, jobs, lockMs) =>
       this.write(
         this.#preferProcedures(query),
-        asks.map(({ ask }) => ask),
+        jobs.map(({ input }) => input),
         { lockMs },
       ),
   }
@@ -148,8 +148,10 @@ export class Tables {
         : query(this.#sql.write, [String(guard.lockMs), ...values])
     const [row] = await sending.catch((error: unknown) => {
       // In a caller's transaction, the driver's error arrives wrapped.
-      const { kind, isRefusal } = classifyDriverError(error instanceof JournalUnavailableError ? error.cause : error)
-      if (kind === 'busy' || kind === 'other' || isRefusal)
+      const { kind, isNotExecuted } = classifyDriverError(
+        error instanceof JournalUnavailableError ? error.cause : error,
+      )
+      if (kind === 'busy' || kind === 'other' || isNotExecuted)
         for (const write of writes) write.isInDoubt = resent.has(write)
       throw error
     })

@@ -18,9 +18,9 @@ export class ServerClock implements JournalClock {
   #offsetMs = 0
   #syncedAtMs: number | undefined
 
-  /** @param ask runs {@link sync} on a connection */
-  constructor(ask: (clock: ServerClock) => Promise<void>) {
-    this.#requestSync = ask
+  /** @param requestSync runs {@link sync} on a connection */
+  constructor(requestSync: (clock: ServerClock) => Promise<void>) {
+    this.#requestSync = requestSync
   }
 
   async look(): Promise<void> {

@@ -6,7 +6,7 @@ import { toPlaceId } from './sql/statements.ts'
 import type { Statements } from './sql/statements.ts'
 import type { Query } from './connection/pool.ts'
 
-export type RunQueries = <Answer>(run: (query: Query) => Promise<Answer>) => Promise<Answer>
+export type RunQueries = <Output>(run: (query: Query) => Promise<Output>) => Promise<Output>
 interface EndpointScope {
   readonly endpoint: string
   readonly scope: string

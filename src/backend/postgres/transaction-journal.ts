@@ -123,6 +123,6 @@ function createTransactionExecutor(query: Query, { transactionStatements: sql }:
     get: (id) => selectRows(sql.get, id),
     history: (id) => selectRows(sql.history, id),
     knowsSince: (id) => selectRows(sql.knowsSince, id),
-    ask: (run) => run(query),
+    runQueries: (run) => run(query),
   }
 }

@@ -10,9 +10,9 @@ export interface Failure {
    * - `other`: the server rejected the statement.
    */
   readonly kind: 'broken' | 'busy' | 'known' | 'other'
-  readonly isConnectionOver: boolean
+  readonly isConnectionLost: boolean
   /** `true` if `kind` is `broken`, but the server's error code proves that the statement did not run. */
-  readonly isRefusal: boolean
+  readonly isNotExecuted: boolean
   readonly fault: JournalFault
   readonly message: string
   readonly cause: unknown
@@ -83,7 +83,7 @@ export const NO_CONNECTION = 'The pool gave no connection: they are all in use, 
 export function classifyDriverError(error: unknown): Failure {
   if (error instanceof JournalUnavailableError) {
     const { fault, message, cause } = error
-    return { kind: 'known', isConnectionOver: false, isRefusal: false, fault, message, cause }
+    return { kind: 'known', isConnectionLost: false, isNotExecuted: false, fault, message, cause }
   }
 
   const { code, message } = (typeof error === 'object' && error !== null ? error : {}) as {
@@ -97,26 +97,26 @@ export function classifyDriverError(error: unknown): Failure {
     const cause = new Error(typeof code === 'string' ? `${code}: ${text}` : text)
     return {
       kind: 'broken',
-      isConnectionOver: true,
-      isRefusal: false,
+      isConnectionLost: true,
+      isNotExecuted: false,
       fault: 'unavailable',
       message: text === 'timeout exceeded when trying to connect' ? NO_CONNECTION : 'The database cannot be reached.',
       cause,
     }
   }
 
-  const begins = (codes: readonly string[]): boolean => codes.some((prefix) => state.startsWith(prefix))
+  const matchesAny = (codes: readonly string[]): boolean => codes.some((prefix) => state.startsWith(prefix))
   const [fault, text] = FAULT_BY_SQLSTATE[state] ??
     FAULT_BY_SQLSTATE[state.slice(0, 2)] ?? [
       'unavailable',
-      begins(CONNECTION_LOST_CODES)
+      matchesAny(CONNECTION_LOST_CODES)
         ? 'The database ended the connection.'
         : 'The database rejected the statement. The cause has its SQLSTATE.',
     ]
   return {
-    kind: begins(CONNECTION_LOST_CODES) ? 'broken' : begins(CONTENTION_CODES) ? 'busy' : 'other',
-    isConnectionOver: begins(CONNECTION_LOST_CODES),
-    isRefusal: begins(NOT_EXECUTED_CODES),
+    kind: matchesAny(CONNECTION_LOST_CODES) ? 'broken' : matchesAny(CONTENTION_CODES) ? 'busy' : 'other',
+    isConnectionLost: matchesAny(CONNECTION_LOST_CODES),
+    isNotExecuted: matchesAny(NOT_EXECUTED_CODES),
     fault,
     message: text,
     // Set `code` as `pg` does, so that the caller's transaction retry logic recognizes the error.

@@ -160,7 +160,7 @@ export async function withClient<T>(
   pool: PostgresPool,
   untilMs: number,
   use: (client: PostgresPoolClient) => Promise<T>,
-  isUsableAfter: (error: unknown) => boolean = (error) => !classifyDriverError(error).isConnectionOver,
+  isUsableAfter: (error: unknown) => boolean = (error) => !classifyDriverError(error).isConnectionLost,
 ): Promise<T> {
   let isLate = false
   let checkedOut: CheckedOutClient | undefined

@@ -23,24 +23,24 @@ const MAX_BATCH_SIZE = 256
 const MAX_BATCH_CHARS = 1_000_000
 
 /** Runs calls of one kind as a batch. */
-export interface BatchHandler<Ask, Answer> {
+export interface BatchHandler<Input, Output> {
   readonly kind: string
   /** `true` for reads. They change nothing, so a retry need not check whether an earlier try was committed. */
   readonly isRead: boolean
   /** Returns IDs for the rows that a call touches. Calls that touch the same row are never batched together. */
-  marksOf(ask: Ask): readonly string[]
+  getRowIds(input: Input): readonly string[]
   /** The approximate size in characters. */
-  sizeOf(ask: Ask): number
+  sizeOf(input: Input): number
   /**
    * Runs a batch and returns the results in the same order.
    *
-   * @param asks `isInDoubt` means that an earlier try may have been committed, but its response was lost
+   * @param jobs `isInDoubt` means that an earlier try may have been committed, but its response was lost
    */
   run(
     query: Query,
-    asks: readonly { readonly ask: Ask; readonly isInDoubt: boolean }[],
+    jobs: readonly { readonly input: Input; readonly isInDoubt: boolean }[],
     lockMs: number,
-  ): Promise<Answer[]>
+  ): Promise<Output[]>
 }
 
 export interface SchedulerSettings {
@@ -52,8 +52,8 @@ export interface SchedulerSettings {
 /** A queued call. */
 interface Job {
   readonly handler: BatchHandler<never, unknown>
-  readonly ask: unknown
-  readonly marks: readonly string[]
+  readonly input: unknown
+  readonly rowIds: readonly string[]
   readonly size: number
   /** The caller's deadline, as a `performance.now()` time. */
   readonly untilMs: number
@@ -75,11 +75,11 @@ interface Job {
 const UNBATCHED: BatchHandler<(query: Query) => Promise<unknown>, unknown> = {
   kind: 'alone',
   isRead: true,
-  marksOf: () => ['alone'],
+  getRowIds: () => ['alone'],
   sizeOf: () => 0,
-  run: async (query, asks) => {
+  run: async (query, jobs) => {
     const results: unknown[] = []
-    for (const { ask } of asks) results.push(await ask(query))
+    for (const { input } of jobs) results.push(await input(query))
     return results
   },
 }
@@ -92,20 +92,20 @@ export class QueryScheduler {
   #running = 0
   #timer: ReturnType<typeof setTimeout> | undefined
   #isScheduled = false
-  #isTurnOfBatched = false
+  #prefersBatched = false
 
   constructor(settings: SchedulerSettings) {
     this.#settings = settings
   }
 
   /** Runs a call, batched with other calls of the same kind where possible. */
-  runBatched<Ask, Answer>(handler: BatchHandler<Ask, Answer>, ask: Ask): Promise<Answer> {
-    return this.#enqueue(handler, ask) as Promise<Answer>
+  runBatched<Input, Output>(handler: BatchHandler<Input, Output>, input: Input): Promise<Output> {
+    return this.#enqueue(handler, input) as Promise<Output>
   }
 
   /** Runs statements on their own connection. They may be retried, so they must be idempotent. */
-  run<Answer>(run: (query: Query) => Promise<Answer>): Promise<Answer> {
-    return this.#enqueue(UNBATCHED, run) as Promise<Answer>
+  run<Output>(run: (query: Query) => Promise<Output>): Promise<Output> {
+    return this.#enqueue(UNBATCHED, run) as Promise<Output>
   }
 
   /** Resolves when no call is pending. */
@@ -113,15 +113,15 @@ export class QueryScheduler {
     while (this.#open.size > 0) await Promise.allSettled(this.#open)
   }
 
-  #enqueue(handler: BatchHandler<never, unknown>, ask: unknown): Promise<unknown> {
+  #enqueue(handler: BatchHandler<never, unknown>, input: unknown): Promise<unknown> {
     const { timeoutMs } = this.#settings
     const untilMs = performance.now() + timeoutMs
     const promise = new Promise<unknown>((resolve, reject) => {
       this.#waiting.push({
         handler,
-        ask,
-        marks: handler.marksOf(ask as never),
-        size: handler.sizeOf(ask as never),
+        input,
+        rowIds: handler.getRowIds(input as never),
+        size: handler.sizeOf(input as never),
         untilMs,
         sendByMs: untilMs - Math.min(RESPONSE_MARGIN_MS, timeoutMs / 10),
         tries: 0,
@@ -157,10 +157,10 @@ export class QueryScheduler {
     clearTimeout(this.#timer)
     const { connections } = this.#settings
     while (this.#running < connections) {
-      const group = this.#takeBatch()
-      if (group.length === 0) break
+      const batch = this.#takeBatch()
+      if (batch.length === 0) break
       this.#running += 1
-      void this.#runBatch(group).finally(() => {
+      void this.#runBatch(batch).finally(() => {
         this.#running -= 1
         this.#dispatch()
       })
@@ -178,37 +178,37 @@ export class QueryScheduler {
 
     // Each tenant's scan needs statements of its own, and in an outage a thousand of them can be waiting. A billing
     // call's statements are batched, so give those every second turn.
-    const batched = this.#isTurnOfBatched
+    const batched = this.#prefersBatched
       ? this.#waiting.find((job) => job.handler !== UNBATCHED && isDue(job))
       : undefined
     const first = batched ?? this.#waiting.find(isDue)
     if (!first) return []
-    this.#isTurnOfBatched = first.handler === UNBATCHED
+    this.#prefersBatched = first.handler === UNBATCHED
 
-    const group = new Set([first])
-    const marks = new Set(first.marks)
+    const batch = new Set([first])
+    const rowIds = new Set(first.rowIds)
     let size = first.size
     for (const job of first.isAlone ? [] : this.#waiting) {
       if (job === first || job.handler.kind !== first.handler.kind || job.isAlone || !isDue(job)) continue
-      if (group.size >= MAX_BATCH_SIZE || size + job.size > MAX_BATCH_CHARS) break
-      if (job.marks.some((mark) => marks.has(mark))) continue
+      if (batch.size >= MAX_BATCH_SIZE || size + job.size > MAX_BATCH_CHARS) break
+      if (job.rowIds.some((rowId) => rowIds.has(rowId))) continue
 
-      group.add(job)
+      batch.add(job)
       size += job.size
-      for (const mark of job.marks) marks.add(mark)
+      for (const rowId of job.rowIds) rowIds.add(rowId)
     }
 
-    this.#waiting = this.#waiting.filter((job) => !group.has(job))
-    return [...group]
+    this.#waiting = this.#waiting.filter((job) => !batch.has(job))
+    return [...batch]
   }
 
   /** Never rejects: errors go to the callers in the batch. */
-  async #runBatch(group: readonly Job[]): Promise<void> {
-    const handler = group[0]?.handler
+  async #runBatch(batch: readonly Job[]): Promise<void> {
+    const handler = batch[0]?.handler
     if (!handler) return
 
-    const isShared = group.length > 1
-    const untilMs = Math.min(...group.map((job) => job.untilMs))
+    const isShared = batch.length > 1
+    const untilMs = Math.min(...batch.map((job) => job.untilMs))
 
     let wasSent = false
     let isTooLate = false
@@ -216,19 +216,19 @@ export class QueryScheduler {
       const results = await withClient(this.#settings.pool, untilMs, async (client) => {
         // The wait for this connection may have used up most of the time.
         const nowMs = performance.now()
-        isTooLate = group.some((job) => job.sendByMs <= nowMs)
+        isTooLate = batch.some((job) => job.sendByMs <= nowMs)
         if (isTooLate) throw new JournalUnavailableError(NO_CONNECTION, { fault: 'timeout' })
 
         const leftMs = Math.max(1, Math.floor(untilMs - nowMs - RESPONSE_MARGIN_MS))
         const lockMs = Math.min(leftMs, isShared ? LOCK_TIMEOUT_MS.inGroup : LOCK_TIMEOUT_MS.alone)
 
         wasSent = true
-        const asks = group.map(({ ask, isInDoubt }) => ({ ask: ask as never, isInDoubt }))
-        return await handler.run(createQuery(client), asks, lockMs)
+        const jobs = batch.map(({ input, isInDoubt }) => ({ input: input as never, isInDoubt }))
+        return await handler.run(createQuery(client), jobs, lockMs)
       })
-      for (const [index, job] of group.entries()) job.resolve(results[index])
+      for (const [index, job] of batch.entries()) job.resolve(results[index])
     } catch (error) {
-      for (const job of group) {
+      for (const job of batch) {
         if (!isTooLate) job.lastError = error
         if (planRetry(job, error, { wasSent, wasShared: isShared, pool: this.#settings.pool })) this.#waiting.push(job)
         else job.reject(failureToError(classifyDriverError(job.lastError ?? error), job.isInDoubt))
@@ -243,13 +243,13 @@ function planRetry(
   error: unknown,
   { wasSent, wasShared, pool }: { wasSent: boolean; wasShared: boolean; pool: PostgresPool },
 ): boolean {
-  const mayBeDone = wasSent && !job.handler.isRead
+  const mayHaveCommitted = wasSent && !job.handler.isRead
   const failure = classifyDriverError(error)
   const nowMs = performance.now()
 
   switch (failure.kind) {
     case 'broken':
-      job.isInDoubt ||= mayBeDone && !failure.isRefusal
+      job.isInDoubt ||= mayHaveCommitted && !failure.isNotExecuted
       if (wasSent && (job.idleTries ??= countIdleConnections(pool)) > 0) {
         job.idleTries -= 1
         return nowMs < job.untilMs
@@ -270,7 +270,7 @@ function planRetry(
       return wasShared
     case 'known':
       if (failure.fault !== 'timeout') return false
-      job.isInDoubt ||= mayBeDone
+      job.isInDoubt ||= mayHaveCommitted
       // A batch times out at its earliest deadline, so this call may still have time left.
       return wasShared && nowMs < job.sendByMs
   }

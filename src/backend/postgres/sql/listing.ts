@@ -43,8 +43,8 @@ const UNPAID_AT_PATTERN = String.raw`"unpaidAtMs":([0-9]{1,15}(?:\.[0-9]+)?)(?:,
 const MAX_NOTES_LENGTH = 120
 
 /** The SQL that differs between the two orders of a listing. */
-const OLDEST_FIRST = { beyond: '>', upTo: '<=', way: 'ASC', end: 'max' } as const
-const NEWEST_FIRST = { beyond: '<', upTo: '>=', way: 'DESC', end: 'min' } as const
+const OLDEST_FIRST = { beyond: '>', upTo: '<=', direction: 'ASC', end: 'max' } as const
+const NEWEST_FIRST = { beyond: '<', upTo: '>=', direction: 'DESC', end: 'min' } as const
 
 /** The query for one page. Its statements take the ID to start after as `$1`, and the row limit as `$2`. */
 interface PageQuery {
@@ -68,7 +68,7 @@ interface IndexPlan {
 }
 
 export async function listFiltered(
-  ask: RunStatement,
+  runStatement: RunStatement,
   names: TableNames,
   filter: SqlFilter,
   { limit, after, isNewestFirst }: Paging,
@@ -77,14 +77,17 @@ export async function listFiltered(
   const from = isNewestFirst && after === undefined ? MAX_ID : readCursor(after)
   const query = { where, values, from, limit, isNewestFirst }
 
-  const plan = await chooseIndex(ask, names, filter, query)
-  const rows = plan.ranges.length > 0 ? await readRanges(ask, names, query, plan) : await scanTable(ask, names, query)
+  const plan = await chooseIndex(runStatement, names, filter, query)
+  const rows =
+    plan.ranges.length > 0
+      ? await readRanges(runStatement, names, query, plan)
+      : await scanTable(runStatement, names, query)
   return decodeRowPage(rows, limit)
 }
 
 /** Prefers the operation's index, then an optional listing index, and then the partial indexes of open entries. */
 async function chooseIndex(
-  ask: RunStatement,
+  runStatement: RunStatement,
   names: TableNames,
   filter: SqlFilter,
   query: PageQuery,
@@ -94,18 +97,18 @@ async function chooseIndex(
   if (scope !== undefined && kind !== undefined && operationId !== undefined)
     return { ranges: [`name_id = ${parameter}`], values: [toNameId({ scope, kind, operationId })] }
 
-  const listingIndex = await findUsableIndex(ask, names, listFittingIndexes(filter, parameter))
+  const listingIndex = await findUsableIndex(runStatement, names, listFittingIndexes(filter, parameter))
   if (listingIndex) return listingIndex
 
   const ranges = listOpenIndexConditions(filter)
   if (ranges.length === 0) return { ranges, values: [] }
 
   if (endpoint !== undefined && scope !== undefined) {
-    const ofPlace = query.isNewestFirst
+    const placeCondition = query.isNewestFirst
       ? `(place_id, id) < (${parameter}::uuid, $1::int8) AND place_id >= ${parameter}::uuid`
       : buildAfterCondition(parameter, '$1')
     return {
-      ranges: ranges.map((range) => `${range} AND ${ofPlace}`),
+      ranges: ranges.map((range) => `${range} AND ${placeCondition}`),
       values: [toPlaceId({ endpoint, scope })],
       isByPlace: true,
     }
@@ -116,57 +119,61 @@ async function chooseIndex(
   const sizeChecks = ranges.map(
     (range) => `(SELECT 1 FROM ${names.entries} WHERE ${range} ORDER BY place_id, id OFFSET ${SLICE_ROWS} LIMIT 1)`,
   )
-  const isCostly = query.from !== '0' && (await ask(sizeChecks.join(' UNION ALL '), [])).length > 0
+  const isCostly = query.from !== '0' && (await runStatement(sizeChecks.join(' UNION ALL '), [])).length > 0
   return { ranges: isCostly ? [] : ranges, values: [] }
 }
 
 /** Merges the ranges in one statement. It reads one row more than the limit, which shows that a next page exists. */
 async function readRanges(
-  ask: RunStatement,
+  runStatement: RunStatement,
   { entries }: TableNames,
   { where, values, from, limit, isNewestFirst }: PageQuery,
   plan: IndexPlan,
 ): Promise<readonly ResultRow[]> {
-  const { beyond, way } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
+  const { beyond, direction } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
   const stored = STORED_COLUMNS.join(', ')
   // `id + 0` keeps the planner from choosing the primary key and reading the whole table.
-  const order = plan.isByPlace ? `place_id ${way}, id ${way}` : `id + 0 ${way}`
+  const order = plan.isByPlace ? `place_id ${direction}, id ${direction}` : `id + 0 ${direction}`
 
   const parts = plan.ranges.map(
     (range) =>
       `(SELECT id, ${stored} FROM ${entries} WHERE id + 0 ${beyond} $1 AND ${range} AND ${where} ORDER BY ${order} LIMIT $2)`,
   )
-  const text = `SELECT e.id::text AS at, ${stored} FROM (${parts.join(' UNION ALL ')}) AS e ORDER BY e.id ${way} LIMIT $2`
-  return await ask(text, [from, limit + 1, ...values, ...plan.values])
+  const text = `SELECT e.id::text AS at, ${stored} FROM (${parts.join(' UNION ALL ')}) AS e ORDER BY e.id ${direction} LIMIT $2`
+  return await runStatement(text, [from, limit + 1, ...values, ...plan.values])
 }
 
 /** Reads one slice of the table after another, until it has more rows than the limit, or the table ends. */
 async function scanTable(
-  ask: RunStatement,
+  runStatement: RunStatement,
   { entries }: TableNames,
   { where, values, from, limit, isNewestFirst }: PageQuery,
 ): Promise<readonly ResultRow[]> {
-  const { beyond, upTo, way, end } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
+  const { beyond, upTo, direction, end } = isNewestFirst ? NEWEST_FIRST : OLDEST_FIRST
   const stored = STORED_COLUMNS.join(', ')
-  const text = `WITH slice AS MATERIALIZED (SELECT id FROM ${entries} WHERE id ${beyond} $1 ORDER BY id ${way} LIMIT ${SLICE_ROWS})
+  const text = `WITH slice AS MATERIALIZED (SELECT id FROM ${entries} WHERE id ${beyond} $1 ORDER BY id ${direction} LIMIT ${SLICE_ROWS})
     SELECT s.last::text AS last, m.id::text AS at, ${stored} FROM (SELECT ${end}(id) AS last FROM slice) s LEFT JOIN LATERAL (
-      SELECT id, ${stored} FROM ${entries} WHERE id ${beyond} $1 AND id ${upTo} s.last AND ${where} ORDER BY id ${way} LIMIT $2) m ON true
-    ORDER BY m.id ${way}`
+      SELECT id, ${stored} FROM ${entries} WHERE id ${beyond} $1 AND id ${upTo} s.last AND ${where} ORDER BY id ${direction} LIMIT $2) m ON true
+    ORDER BY m.id ${direction}`
 
   const rows: ResultRow[] = []
   let cursor = from
   for (;;) {
-    const some = await ask(text, [cursor, limit + 1, ...values])
-    rows.push(...some.filter((row) => row['at'] !== null))
+    const sliceRows = await runStatement(text, [cursor, limit + 1, ...values])
+    rows.push(...sliceRows.filter((row) => row['at'] !== null))
 
-    const last = some[0]?.['last']
+    const last = sliceRows[0]?.['last']
     if (rows.length > limit || typeof last !== 'string') return rows
     cursor = last
   }
 }
 
 /** Counts with the partial indexes if they fit the filter, and otherwise scans the table in chunks. */
-export async function countByState(ask: RunStatement, names: TableNames, filter: ListFilter): Promise<StateCounts> {
+export async function countByState(
+  runStatement: RunStatement,
+  names: TableNames,
+  filter: ListFilter,
+): Promise<StateCounts> {
   const { entries } = names
   const { endpoint, scope } = filter
   const { where, values } = buildFilter(filter, 1, names)
@@ -174,24 +181,24 @@ export async function countByState(ask: RunStatement, names: TableNames, filter:
 
   let ranges = listOpenIndexConditions(filter)
   if (ranges.length > 0 && endpoint !== undefined && scope !== undefined) {
-    const ofPlace = buildAfterCondition(`$${values.push(toPlaceId({ endpoint, scope }))}`, '0')
-    ranges = ranges.map((range) => `${range} AND ${ofPlace}`)
+    const placeCondition = buildAfterCondition(`$${values.push(toPlaceId({ endpoint, scope }))}`, '0')
+    ranges = ranges.map((range) => `${range} AND ${placeCondition}`)
   } else if (ranges.length === 0 && hasOnlyStates(filter)) {
     const all = { name: 'entries_settled', ranges: [IS_DELIVERABLE, IS_WAITING, IS_SETTLED], values: [] } as const
-    ranges = (await findUsableIndex(ask, names, [all]))?.ranges ?? []
+    ranges = (await findUsableIndex(runStatement, names, [all]))?.ranges ?? []
   }
 
   const rows: ResultRow[] = []
   for (const range of ranges)
-    rows.push(...(await ask(`SELECT ${counted} FROM ${entries} WHERE ${range} GROUP BY state`, values)))
+    rows.push(...(await runStatement(`SELECT ${counted} FROM ${entries} WHERE ${range} GROUP BY state`, values)))
 
   const sliced = `SELECT ${counted}, (max(max(id)) OVER ())::text AS last
     FROM (SELECT * FROM ${entries} WHERE id > $${values.length + 1} ORDER BY id LIMIT ${SLICE_ROWS}) slice GROUP BY state`
   let from: unknown = ranges.length === 0 ? '0' : undefined
   while (from !== undefined) {
-    const some = await ask(sliced, [...values, from])
-    rows.push(...some)
-    from = some[0]?.['last']
+    const sliceRows = await runStatement(sliced, [...values, from])
+    rows.push(...sliceRows)
+    from = sliceRows[0]?.['last']
   }
 
   const counts: Record<string, number> = {}
@@ -235,11 +242,11 @@ function buildNoBackoffCondition({ fromMs, untilMs }: Period, parameter: (value:
   const isOpenSession = `state = 'accepted' AND starts_with(entry, '[1,') AND strpos(entry, '"${SESSION_FIELD}":') > 0`
   const mayAlert = `strpos(entry, '},"processing",') > 0 OR strpos(entry, '"word":') > 0`
   const unpaidAtMs = `substring(right(entry, ${MAX_NOTES_LENGTH}), ${parameter(UNPAID_AT_PATTERN)}::text)::float8`
-  const restMs = `least((at_ms - named_at_ms) * ${BACKOFF_SHARE_OF_AGE}, ${MAX_SESSION_BACKOFF_MS})`
+  const backoffMs = `least((at_ms - named_at_ms) * ${BACKOFF_SHARE_OF_AGE}, ${MAX_SESSION_BACKOFF_MS})`
 
   // OFFSET 0 keeps the planner from running the pattern once for each use of its result.
   const isInBackoff = `EXISTS (SELECT FROM (SELECT ${unpaidAtMs} AS at_ms OFFSET 0) unpaid
-    WHERE at_ms <= ${parameter(fromMs)}::float8 AND at_ms + ${restMs} > ${parameter(untilMs)}::float8)`
+    WHERE at_ms <= ${parameter(fromMs)}::float8 AND at_ms + ${backoffMs} > ${parameter(untilMs)}::float8)`
   return `CASE WHEN ${isOpenSession} THEN ${mayAlert} OR NOT ${isInBackoff} ELSE true END`
 }
 
@@ -257,11 +264,11 @@ interface IndexRanges {
  */
 function listFittingIndexes(filter: SqlFilter, parameter: string): IndexRanges[] {
   const { endpoint, scope, operationId, keyPrefix, contradicted, flagged, unhandled, states } = filter
-  const startsAlike = (column: string, length: number): string =>
+  const buildPrefixCondition = (column: string, length: number): string =>
     `left(${column}, ${length}) = left(${parameter}::text, ${length})`
 
   if (operationId !== undefined) {
-    const range = startsAlike('operation_id', INDEXED_OPERATION_LENGTH)
+    const range = buildPrefixCondition('operation_id', INDEXED_OPERATION_LENGTH)
     return [{ name: 'entries_by_operation', ranges: [range], values: [operationId] }]
   }
 
@@ -282,12 +289,14 @@ function listFittingIndexes(filter: SqlFilter, parameter: string): IndexRanges[]
 
   const ranges = ENTRY_STATES.filter((state) => states?.includes(state)).map((state) => `state = '${state}'`)
   if (states?.every(isOpenState)) {
-    const isOfPlace = endpoint !== undefined && scope !== undefined
-    return isOfPlace || ranges.length === 0 ? [] : [{ name: 'entries_open', ranges, values: [] }]
+    const hasPlace = endpoint !== undefined && scope !== undefined
+    return hasPlace || ranges.length === 0 ? [] : [{ name: 'entries_open', ranges, values: [] }]
   }
 
   if (scope !== undefined)
-    return [{ name: 'entries_by_scope', ranges: [startsAlike('scope', INDEXED_SCOPE_LENGTH)], values: [scope] }]
+    return [
+      { name: 'entries_by_scope', ranges: [buildPrefixCondition('scope', INDEXED_SCOPE_LENGTH)], values: [scope] },
+    ]
 
   // Use the index of final states only if the filter has nothing but final states. With a further condition, one
   // statement might read every entry in a state to find a few matches.
@@ -301,13 +310,13 @@ function hasOnlyStates({ endpoint, scope, kind, operationId }: ListFilter): bool
 
 /** Returns the first of the indexes that exists and is valid. */
 async function findUsableIndex(
-  ask: RunStatement,
+  runStatement: RunStatement,
   { schema, prefix }: TableNames,
   indexes: readonly IndexRanges[],
 ): Promise<IndexRanges | undefined> {
   for (const index of indexes) {
     const text = 'SELECT 1 FROM pg_catalog.pg_index WHERE indisvalid AND indexrelid = to_regclass($1)'
-    if ((await ask(text, [`"${schema}"."${prefix}${index.name}"`])).length > 0) return index
+    if ((await runStatement(text, [`"${schema}"."${prefix}${index.name}"`])).length > 0) return index
   }
   return undefined
 }

@@ -44,7 +44,7 @@ export function buildJournalMigration(names: TableNames): Migration {
 
 /** The inserts and updates of a single entry. They return the server's time if they have written it. */
 export function defineJournalProcedures(names: TableNames): readonly Procedure[] {
-  const { insertOne, replaceOne } = buildStatements(names, { isOwn: true })
+  const { insertOne, replaceOne } = buildStatements(names, { ownsTransaction: true })
   const output = { name: 'now_ms', type: 'float8', argument: 'NULL' }
   return [
     { statement: insertOne, name: qualifyName(names, 'insert_one'), output },
@@ -107,8 +107,8 @@ export async function inspectProcedures(
     const row = rows.find(({ body }) => body === buildBody(procedure))
     if (!row) continue
 
-    const marks = listTypes(procedure).map((_type, index) => `$${index + 1}`)
-    calls.set(statement, `CALL ${name}(${marks.join(', ')}, ${output.argument}::${output.type})`)
+    const placeholders = listTypes(procedure).map((_type, index) => `$${index + 1}`)
+    calls.set(statement, `CALL ${name}(${placeholders.join(', ')}, ${output.argument}::${output.type})`)
     if (String(row['has_empty_path']) === 'true') unrestorable.push(name)
   }
   return { calls, unrestorable }

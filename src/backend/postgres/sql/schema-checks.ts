@@ -30,15 +30,15 @@ function buildMovedComment(from: string): string {
  */
 export function buildElsewhereCheck(tables: TableSet): string {
   const { subject, schema, dataTables } = tables
-  const refuse = (message: string): string => `RAISE '${message}' USING ERRCODE = '${TABLES_ELSEWHERE}';`
-  const inPublic = refuse(
+  const buildRaise = (message: string): string => `RAISE '${message}' USING ERRCODE = '${TABLES_ELSEWHERE}';`
+  const inPublic = buildRaise(
     `The schema public already holds a billonce ${subject}, and an empty one in the schema billonce would let its operations take effect again. Nothing was created. Stop every process and run: npx billonce move-tables. For a separate ${subject}, choose another prefix.`,
   )
-  const movedAway = refuse(
+  const movedAway = buildRaise(
     `The ${subject} was moved out of the schema ${schema}, and an empty one would let its operations take effect again. Nothing was created. Set the schema option to the schema that you gave move-tables, by default billonce.`,
   )
 
-  const refusals = dataTables.map(
+  const checks = dataTables.map(
     (table) => `
         IF EXISTS (SELECT ${buildTableLookup([table])} AND nspname = 'public' AND pg_relation_size(c.oid) > 0) THEN
           -- A role that may not read the table has to assume that it has rows.
@@ -58,7 +58,7 @@ export function buildElsewhereCheck(tables: TableSet): string {
       IF NOT EXISTS (SELECT ${buildTableLookup(dataTables)} AND nspname = '${schema}') THEN
         IF EXISTS (SELECT ${buildTableLookup(dataTables)} AND obj_description(c.oid, 'pg_class') = '${buildMovedComment(schema)}') THEN
           ${movedAway}
-        END IF;${schema === 'billonce' ? refusals.join('') : warning}
+        END IF;${schema === 'billonce' ? checks.join('') : warning}
       END IF;`
 }
 

@@ -234,9 +234,9 @@ export async function runMigration(
   try {
     await query(`BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; ${buildMigrationScript(names, migration)} COMMIT;`)
   } catch (error) {
-    const { isConnectionOver, cause } = classifyDriverError(error)
+    const { isConnectionLost, cause } = classifyDriverError(error)
     // The connection goes back to the pool, so the failed transaction must end first.
-    if (!isConnectionOver) await query('ROLLBACK')
+    if (!isConnectionLost) await query('ROLLBACK')
 
     const { code, message } = (error ?? {}) as ResultRow
     if (code === TABLES_ELSEWHERE) throw postgresJournalError(String(message), 'unavailable')

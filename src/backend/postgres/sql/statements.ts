@@ -184,12 +184,12 @@ export const SETUP_CONDITION: string = `${WAIT_FOR_DISK} IN ${DURABLE_MODES} AND
 const IS_SET_UP = `EXISTS (SELECT FROM setup WHERE synchronous IN ${DURABLE_MODES})`
 
 /**
- * Returns the SQL fragments that set `synchronous_commit` and `lock_timeout`. Inside a caller's transaction (`isOwn` is
- * `false`) they set nothing, so that the caller's settings apply, and `$1` is the transaction's mark instead of the
- * lock timeout.
+ * Returns the SQL fragments that set `synchronous_commit` and `lock_timeout`. Inside a caller's transaction
+ * (`ownsTransaction` is `false`) they set nothing, so that the caller's settings apply, and `$1` is the transaction's
+ * mark instead of the lock timeout.
  */
-const buildSetup = (isOwn: boolean): { setup: string; isSetUp: string; synchronous: string } =>
-  isOwn
+const buildSetup = (ownsTransaction: boolean): { setup: string; isSetUp: string; synchronous: string } =>
+  ownsTransaction
     ? { setup: `${SETUP_CTE},`, isSetUp: IS_SET_UP, synchronous: '(SELECT synchronous FROM setup)' }
     : { setup: `setup AS (SELECT WHERE ${HAS_MARK}),`, isSetUp: 'EXISTS (SELECT FROM setup)', synchronous: 'NULL' }
 
@@ -256,17 +256,21 @@ export interface Statements {
  * time in `now_ms`, and the key IDs of the written entries in `keys`. Instead of `keys`, `remove` returns `done`, the
  * batch positions of the calls that succeeded.
  *
- * @param options.isOwn `true` if each statement is its own transaction, `false` if they run in the caller's transaction
+ * @param options.ownsTransaction `true` if each statement is its own transaction, `false` if they run in the
+ *   caller's transaction
  */
-export function buildStatements({ entries, meta }: TableNames, { isOwn }: { isOwn: boolean }): Statements {
-  const { setup, isSetUp, synchronous } = buildSetup(isOwn)
+export function buildStatements(
+  { entries, meta }: TableNames,
+  { ownsTransaction }: { ownsTransaction: boolean },
+): Statements {
+  const { setup, isSetUp, synchronous } = buildSetup(ownsTransaction)
   const selectResult = (list: string): string => `SELECT ${synchronous} AS synchronous, ${NOW_MS} AS now_ms, ${list}`
   const toPlaceholder = (column: Column, columns: readonly Column[]): string =>
     `$${columns.indexOf(column) + FIRST_VALUE}::${COLUMN_TYPES[column]}`
   const insertParam = (column: Column): string => toPlaceholder(column, ALL_COLUMNS)
   const replaceParam = (column: Column): string => toPlaceholder(column, MUTABLE_COLUMNS)
 
-  const setupCondition = isOwn ? SETUP_CONDITION : HAS_MARK
+  const setupCondition = ownsTransaction ? SETUP_CONDITION : HAS_MARK
   const stored = joinColumns(STORED_COLUMNS, 'e.')
   const updatedColumns = MUTABLE_COLUMNS.filter((column) => column !== 'key_id')
   const insertValues = ALL_COLUMNS.map(insertParam).join(', ')

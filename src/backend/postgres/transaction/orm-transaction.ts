@@ -137,7 +137,7 @@ async function endConnection(query: Query): Promise<boolean> {
     await queryDespiteTimeout(query, 'SELECT pg_terminate_backend(pg_backend_pid())')
     return true
   } catch (error) {
-    return classifyDriverError({ code: findSqlState(error) }).isConnectionOver
+    return classifyDriverError({ code: findSqlState(error) }).isConnectionLost
   }
 }
 
