@@ -1,4 +1,5 @@
 /** `deliverAll` on the default journal. docs/examples/programs.test.ts runs it in a process of its own. */
+// @module-tag full
 import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'

@@ -169,7 +169,7 @@ describe.skipIf(!findBrowser('chromium'))('usage that is saved in slices', () =>
     expect(listBilled()).toEqual(['ada 60001'])
   })
 
-  test('waits for its own user while another one is signed in', async () => {
+  test('waits for its own user while another one is signed in', { tags: 'full' }, async () => {
     const { openTab, block, release, waitForSlices, listBilled } = await setUp()
     const ada = await openTab('ada')
     await block()

@@ -206,7 +206,7 @@ const EXCEEDED: Readonly<Record<number, readonly string[]>> = {
   27: ['Delayed: 28 minutes.'],
 }
 
-test.each(PINNED_SEEDS)('keeps the bounds on delay, cost and fairness with seed %i', async (seed) => {
+test.each(PINNED_SEEDS)('keeps the bounds on delay, cost and fairness with seed %i', { tags: 'full' }, async (seed) => {
   printReplayOnFailure(seed)
   const plan = generatePlan(seed)
   expect((await runPinnedPlan(plan)).broken, JSON.stringify(plan)).toEqual(EXCEEDED[seed] ?? [])

@@ -4,7 +4,7 @@ import { applyCall } from '../../../src/addons/credits/rules.ts'
 import type { Call } from '../../../src/addons/credits/rules.ts'
 import { EMPTY_ACCOUNT } from '../../../src/addons/credits/state.ts'
 import { fc } from '../../support/fast-check.ts'
-import { checksCoverage, shareOf } from '../../support/length.ts'
+import { checksCoverage, isFull, shareOf } from '../../support/length.ts'
 import { MemoryLedger } from './memory-ledger.ts'
 import { Model } from './model.ts'
 
@@ -85,7 +85,7 @@ test('agrees with a second model on any sequence of calls, and the history expla
     }
     expect(ours).toEqual(theirs)
   })
-  fc.assert(property, { numRuns: shareOf(3000) })
+  fc.assert(property, { numRuns: isFull ? shareOf(3000) : 100 })
   const rare = ['revoke revoked again', 'hold settled', 'settle refunded', 'close closed again', 'grant expired']
 
   if (checksCoverage) expect([...seen]).toEqual(expect.arrayContaining(rare))

@@ -9,7 +9,7 @@ import type { EvidenceInput } from 'billonce/admin'
 import { loseRequest, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
 import { advance } from '../../../src/core/model/entry/transitions.ts'
-import { casesOfRun } from '../../support/length.ts'
+import { casesOfRun, isFull } from '../../support/length.ts'
 import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, endAsFirstVersion, entryOf, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
@@ -151,9 +151,10 @@ describe('a saved card that Stripe rejects with 400', () => {
     expect(await settled(payments.charge('rent-7', rent))).toMatchObject({ status: 'declined' })
 
     payments.start()
-    await advanceTime(DAY_MS)
+    const waitMs = isFull ? DAY_MS : DAY_MS / 8
+    await advanceTime(waitMs)
     refuses = false
-    await advanceTime(DAY_MS)
+    await advanceTime(waitMs)
     expect(shop.stripe.ledger.charges).toHaveLength(0)
     expect(shop.failed).toHaveLength(0)
     expect(await settled(payments.charge('rent-7', rent))).toMatchObject({ status: 'paid' })

@@ -22,7 +22,7 @@ import {
 import type { Fault, FaultTarget, Receiver } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { fc } from '../../support/fast-check.ts'
-import { shareOf } from '../../support/length.ts'
+import { isFull, shareOf } from '../../support/length.ts'
 import {
   createJournalError,
   interceptJournal,
@@ -127,7 +127,7 @@ test(
   { timeout: 300_000 },
   async () => {
     await fc.assert(fc.asyncProperty(aPlan, holds), {
-      numRuns: Number(process.env['BILLONCE_TEST_HISTORIES'] ?? shareOf(400)),
+      numRuns: Number(process.env['BILLONCE_TEST_HISTORIES'] ?? (isFull ? shareOf(400) : 20)),
     })
   },
 )

@@ -7,7 +7,7 @@ import { memoryJournal, standard } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, delay, loseRequest, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
-import { shareOf } from '../../support/length.ts'
+import { isFull, shareOf } from '../../support/length.ts'
 import { forEachSeed } from '../../support/replay.ts'
 import { seeded } from '../../support/seeded.ts'
 import { advanceTime, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
@@ -15,7 +15,7 @@ import { createJournalError, interceptJournal } from './fault-injection.ts'
 
 virtualTime()
 
-const HISTORIES = Number(process.env['BILLONCE_TEST_HISTORIES'] ?? shareOf(600))
+const HISTORIES = Number(process.env['BILLONCE_TEST_HISTORIES'] ?? (isFull ? shareOf(600) : 25))
 const order = { operationId: 'order-1' }
 const headers = { authorization: 'Bearer sk_test' }
 const sleep = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms))

@@ -3,6 +3,7 @@ import { defineWrite, standard } from 'billonce'
 import type { BillingEvent } from 'billonce'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
+import { isFull } from '../../support/length.ts'
 import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests, interceptJournal, MAX_LEASE_MS } from '../delivery/fault-injection.ts'
 import { inPage } from '../delivery/fake-page.ts'
@@ -182,7 +183,7 @@ test('charges once if the outage ends before the key expires', async () => {
   const stop = billing.start()
 
   await settled(billing.charge(coffee, { ...order, background: true }))
-  await advanceTime(10 * HOUR_MS)
+  await advanceTime((isFull ? 10 : 2) * HOUR_MS)
   fakeApi.faults.clear()
   await advanceTime(HOUR_MS)
   expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ status: 'succeeded' })

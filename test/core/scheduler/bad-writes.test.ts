@@ -52,7 +52,7 @@ describe('with start()', () => {
     },
   )
 
-  test('retries a good write ahead of many that hang', async () => {
+  test('retries a good write ahead of many that hang', { tags: 'full' }, async () => {
     const world = setUp({ fakeApi: { faults: [status(500, { request: 1 })] } })
     const { fakeApi } = world
 
@@ -150,7 +150,7 @@ describe('with start()', () => {
     expect(fakeApi.ledger.effects).toHaveLength(3)
   })
 
-  test('reads the journal at its polls, and not for each retry', async () => {
+  test('reads the journal at its polls, and not for each retry', { tags: 'full' }, async () => {
     let lists = 0
     const journal = interceptJournal(memoryJournal(), ({ method }, run) => {
       if (method === 'listDeliverable') lists += 1

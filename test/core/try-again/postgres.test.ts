@@ -10,6 +10,7 @@ import { enqueueIn, postgresJournal } from 'billonce/postgres'
 import type * as Postgres from 'billonce/postgres'
 import pg from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
+import { isFull } from '../../support/length.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
@@ -72,7 +73,7 @@ test('two processes that race with different cards after a decline charge each o
   const baseUrl = await listen(server)
   const processes = [startProcess(database.url, baseUrl), startProcess(database.url, baseUrl)]
 
-  for (let order = 1; order <= 10; order++) {
+  for (let order = 1; order <= (isFull ? 10 : 3); order++) {
     await Promise.all(processes.map((pay) => pay(`order-${order}`, 'bad')))
     const outcomes = await Promise.all(processes.map((pay, index) => pay(`order-${order}`, `good-${index}`)))
 

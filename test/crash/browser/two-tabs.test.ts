@@ -1,12 +1,12 @@
 /** Two tabs share one journal in real browsers. Iframes act as the tabs: each has its own globals and lock owner. */
 import { createFakeApi } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { casesOfRun } from '../../support/length.ts'
+import { casesOfRun, isFull } from '../../support/length.ts'
 import { engines, enginesOfRun } from '../../support/browsers.ts'
 import { openRealBrowser } from '../../support/real-browser.ts'
 import type { Page } from '../../support/real-browser.ts'
 
-const COUNT = 50
+const COUNT = isFull ? 50 : 15
 
 /** Runs in the page: leaves charges pending, by charging without credentials. */
 async function leavePending(page: Page, count: number): Promise<string[]> {
@@ -52,7 +52,7 @@ async function resumeInTwoFrames(_page: Page, withLocks: boolean) {
 
 describe.each(engines)('%s', (engine) => {
   test.each(enginesOfRun.includes(engine) ? casesOfRun([true, false]) : [true])(
-    'sends 50 pending charges once each when two tabs resume together (Web Locks: %s)',
+    'sends pending charges once each when two tabs resume together (Web Locks: %s)',
     async (withLocks) => {
       await using browser = await openRealBrowser(engine)
       const fakeApi = createFakeApi()

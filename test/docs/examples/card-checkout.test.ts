@@ -1,4 +1,5 @@
 /** Uses examples/card-checkout in Chromium as a customer, and reads the charges and parcels in its back office. */
+// @module-tag full
 import { paymentMessages } from 'billonce/browser'
 import { chromium } from 'playwright'
 import type { Browser, Page } from 'playwright'
@@ -48,7 +49,7 @@ describe.runIf(hasChromium)('one charge and one parcel', () => {
     ['with a webhook', false, 20_000, []],
     ['with a lost webhook', true, 120_000, ['long']],
   ])('%s', (_, isLost, timeout, tags) => {
-    test('the customer pays on the hosted page, and closes the tab', { tags: ['full', ...tags] }, async () => {
+    test('the customer pays on the hosted page, and closes the tab', { tags }, async () => {
       const { page, readOffice } = await setUp('/')
       await goToHostedPage(page)
       expect(await readOffice()).toEqual({ charges: 0, parcels: 0 })
@@ -71,7 +72,7 @@ describe.runIf(hasChromium)('one charge and one parcel', () => {
     })
   })
 
-  test('the customer goes back from the hosted page, clicks again, pays and returns', { tags: 'full' }, async () => {
+  test('the customer goes back from the hosted page, clicks again, pays and returns', async () => {
     const { page, readOffice } = await setUp('/')
 
     await goToHostedPage(page)
@@ -85,7 +86,7 @@ describe.runIf(hasChromium)('one charge and one parcel', () => {
     await expect.poll(readOffice).toEqual({ charges: 1, parcels: 1 })
   })
 
-  test('the customer pays with a card that needs no 3-D Secure', { tags: 'full' }, async () => {
+  test('the customer pays with a card that needs no 3-D Secure', async () => {
     const { page, readOffice } = await setUp('/card')
     await pay(page, 'pays at once')
     await waitForMessage(page, '€48.00 has been paid')

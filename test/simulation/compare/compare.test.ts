@@ -12,7 +12,7 @@ test.each([
   expect(describeDifference(before.split(''), after.split(''))).toBe(expected)
 })
 
-test('a trace has the keys of the requests, and depends only on the seed', async () => {
+test('a trace has the keys of the requests, and depends only on the seed', { tags: 'full' }, async () => {
   const trace = (seed: number) => tracePlan(new Map(listScenarios(seed)).get('tenants.start(), missing credentials')!)
   const first = await trace(1)
 

@@ -10,7 +10,7 @@ import { createHistory, simulate } from './history.ts'
 
 virtualTime()
 
-const HISTORIES = countHistories(isFull ? 1500 : 500)
+const HISTORIES = countHistories(isFull ? 1500 : 200)
 
 test('the order invariants hold in random scenarios', { timeout: 120_000 + HISTORIES * 500 }, async () => {
   const histories = Array.from({ length: HISTORIES }, (_, index) => createHistory(SEED + index))

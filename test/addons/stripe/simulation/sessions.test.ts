@@ -7,7 +7,7 @@ import { createAbandonedHistory, createCheckoutHistory, simulate } from './histo
 
 virtualTime()
 
-const HISTORIES = countHistories(isFull ? 500 : 200)
+const HISTORIES = countHistories(isFull ? 500 : 100)
 
 test(
   'the order invariants hold in random scenarios with Checkout Sessions',

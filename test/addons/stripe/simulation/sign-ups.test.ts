@@ -10,7 +10,7 @@ import { loseRequest, loseResponse, savedFailure } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe } from 'billonce/testing/stripe'
 import { expect, test } from 'vitest'
-import { checksCoverage, countHistories } from '../../../support/length.ts'
+import { checksCoverage, countHistories, isFull } from '../../../support/length.ts'
 import { forEachSeed } from '../../../support/replay.ts'
 import { seeded } from '../../../support/seeded.ts'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
@@ -22,7 +22,7 @@ import { Process } from './process.ts'
 
 virtualTime()
 
-const HISTORIES = countHistories(200)
+const HISTORIES = countHistories(isFull ? 200 : 100)
 const SCOPE = 'saas/test'
 const NAME = 'plan:ada'
 

@@ -1,13 +1,13 @@
 /** Random histories of the sign-up for a subscription, under every setting of the fake Stripe. */
 import { stripePayments } from 'billonce/stripe'
 import { expect, test } from 'vitest'
-import { countHistories, SEED } from '../../../support/length.ts'
+import { countHistories, isFull, SEED } from '../../../support/length.ts'
 import { virtualTime } from '../../../support/world.ts'
 import { createSubscriptionHistory, simulate } from './history.ts'
 
 virtualTime()
 
-const HISTORIES = countHistories(400)
+const HISTORIES = countHistories(isFull ? 400 : 100)
 
 test(
   'the order invariants hold in random scenarios with subscriptions',
