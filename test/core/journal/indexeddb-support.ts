@@ -100,6 +100,20 @@ export function onTransaction(broken: (transaction: IDBTransaction, index: numbe
   return seen
 }
 
+/** The next `count` transactions get the results of their requests only once they have ended. */
+export function endTransactionsEarly(count: number): void {
+  const affected = new Set<IDBTransaction>()
+  replaceProperty(IDBRequest.prototype, 'onsuccess', {
+    set(this: IDBRequest, listener: EventListener) {
+      const { transaction } = this
+      if (transaction && affected.size < count) affected.add(transaction)
+
+      if (transaction && affected.has(transaction)) transaction.addEventListener('complete', listener)
+      else this.addEventListener('success', listener)
+    },
+  })
+}
+
 /** Overrides a property of a global object until the test ends. */
 export function replaceProperty(object: object, name: string, descriptor: PropertyDescriptor): void {
   const before = Object.getOwnPropertyDescriptor(object, name)

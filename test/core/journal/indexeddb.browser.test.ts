@@ -14,6 +14,7 @@ import { sampleEntry, type Sample } from '../../../src/testing/store-suite.ts'
 import {
   createHangingRequest,
   deleteDatabase,
+  endTransactionsEarly,
   getMethod,
   isClosed,
   newName,
@@ -404,6 +405,28 @@ describe('a lost connection', () => {
 
     vi.restoreAllMocks()
     expect(await journal.replace(second)).toBe(true)
+  })
+})
+
+describe('transactions that end early, as in Firefox during window.open()', () => {
+  test.each<[string, (journal: JournalStore) => Promise<unknown>, unknown]>([
+    ['insert', (journal) => journal.insert(sampleEntry({ operationId: 'other' }), []), { inserted: true }],
+    ['replace', (journal) => journal.replace(second), true],
+    ['remove', (journal) => journal.remove([first]), true],
+    ['countOpen', (journal) => journal.countOpen(), [{ ...scopeOf(first), state: 'pending', count: 1 }]],
+    [
+      'list',
+      (journal) => journal.list({ ...scopeOf(first), states: OPEN_STATES }, 1),
+      { entries: [first], unreadable: 0 },
+    ],
+  ])('%s is repeated until it succeeds', async (_, call, result) => {
+    const journal = openJournal()
+    await journal.insert(first, [])
+
+    // Any other error gets only one retry.
+    endTransactionsEarly(2)
+
+    expect(await call(journal)).toEqual(result)
   })
 })
 
