@@ -364,7 +364,7 @@ const ended: Readonly<Record<UnknownReason | 'contradicted', () => Promise<void>
 
 describe('unknown outcomes that are still retried', () => {
   for (const [reason, run] of Object.entries(continues)) {
-    const tags = ['busy', 'unauthorized', 'misrouted'].includes(reason) ? ['full'] : []
+    const tags = ['busy', 'unauthorized', 'misrouted', 'too-early'].includes(reason) ? ['full'] : []
     test.each([reason])('reports the reason %s', { tags }, async () => await run())
   }
 })

@@ -1,4 +1,5 @@
 /** The shapes of a config module. Each runs in a process, because vitest's `import()` treats CommonJS differently. */
+// @module-tag full
 import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
@@ -28,13 +29,13 @@ test('finds the alerts of a promise in exports.default', async () => {
   expect(result).toMatchObject({ code: 1, stdout: expect.stringContaining('order-twice'), stderr: '' })
 })
 
-test('warns about an empty journal, and exits with 0', { tags: 'full' }, async () => {
+test('warns about an empty journal, and exits with 0', async () => {
   const { code, stderr } = await run('module.exports = { journal }', ['alerts', '--json'], emptyPath)
   expect(code).toBe(0)
   expect(jsonLines(stderr)).toEqual([{ warning: expect.stringContaining('config module is empty') }])
 })
 
-test('keeps console output out of the CSV, also after the module has loaded', { tags: 'full' }, async () => {
+test('keeps console output out of the CSV, also after the module has loaded', async () => {
   const source = `console.log('connected')
     const close = journal.close.bind(journal)
     journal.close = () => (console.info('closing'), close())
@@ -44,7 +45,7 @@ test('keeps console output out of the CSV, also after the module has loaded', { 
   expect(stderr).toMatch(/connected.*closing/s)
 })
 
-describe('other configs', { tags: 'full' }, () => {
+describe('other configs', () => {
   test.for([
     'export default Promise.resolve({ journal })',
     'exports.options = { journal }',

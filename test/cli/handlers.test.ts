@@ -6,6 +6,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test, vi } from 'vitest'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, jsonLines, temporaryFolder } from './cli.ts'
 
@@ -15,7 +16,7 @@ const signedOut = { credentials: () => Promise.reject(new Error('Signed out.')) 
 const signed = ['--by', 'Ada', '--why', 'checked']
 
 async function setUp() {
-  const folder = temporaryFolder()
+  const folder = temporaryFolder(fastTmpdir())
   const fakeApi = createFakeApi()
   const server = await startServer(fakeApi)
   const logged = vi.spyOn(console, 'error').mockImplementation(() => {})

@@ -5,13 +5,14 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
 
 async function serveWithJournal(fakeApi: ReturnType<typeof createFakeApi>) {
-  const folder = temporaryFolder()
+  const folder = temporaryFolder(fastTmpdir())
   const server = await startServer(fakeApi)
   onTestFinished(async () => {
     await server.close()
@@ -62,7 +63,7 @@ test('resume waits for a rate limit that the previous scope has used up', async 
 })
 
 describe('a scope or endpoint that the journal lacks', () => {
-  const folder = temporaryFolder()
+  const folder = temporaryFolder(fastTmpdir())
   const path = folder.file('journal.sqlite')
   const config = folder.file('config.mjs')
   const run = (line: string, ...more: string[]) => billonce([...line.split(' '), '--journal', path, ...more])

@@ -1,13 +1,14 @@
 /** `evidence`, `cancel` and `prune`: the commands that change the journal without sending. */
 import { writeFileSync } from 'node:fs'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test } from 'vitest'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
 import { billonce, copyFolder, jsonLines, makeJournal, temporaryFolder } from './cli.ts'
 import type { CliResult, Folder } from './cli.ts'
 
 inlineSqliteThread()
 
-const original = temporaryFolder()
+const original = temporaryFolder(fastTmpdir())
 let folder: Folder
 const run = (args: readonly string[], input?: string): Promise<CliResult> =>
   billonce([...args, '--journal', folder.file('journal.sqlite')], input === undefined ? {} : { input })

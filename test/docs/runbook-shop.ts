@@ -7,6 +7,7 @@ import { createFakeApi } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { expect, onTestFinished } from 'vitest'
 import { BASE_URL, billonce, jsonLines, temporaryFolder, toArguments } from '../cli/cli.ts'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { textOf } from './markdown.ts'
 
 export const RUNBOOKS = 'docs/production/runbooks.md'
@@ -80,7 +81,7 @@ export function openShop(journal: JournalStore, location: string, api: Receiver 
 }
 
 export function openSqliteShop(api?: Receiver) {
-  const folder = temporaryFolder()
+  const folder = temporaryFolder(fastTmpdir())
   const path = folder.file('journal.sqlite')
   const journal = sqliteJournal({ path })
   onTestFinished(() => journal.close().finally(() => folder.remove()))

@@ -125,7 +125,7 @@ const HISTORIES: Readonly<Record<string, readonly [Partial<Setting>, readonly St
   ),
 }
 
-test.each(casesOfRun(Object.entries(HISTORIES), 3))('bills %s', async (_, [setting, steps, billed]) => {
+test.each(casesOfRun(Object.entries(HISTORIES)))('bills %s', async (_, [setting, steps, billed]) => {
   const { world, broken } = await runPinnedPlan({ seed: 1, setting: { ...SERVER, ...setting }, steps })
   expect(broken, world.history.slice(-100).join('\n')).toEqual([])
   expect([...world.writes.values()].filter((one) => one.billed === 1)).toHaveLength(billed)

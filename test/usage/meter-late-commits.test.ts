@@ -12,7 +12,7 @@ import { describe, expect, test } from 'vitest'
 import { createJournalError, interceptJournal, startCrashableClient } from '../core/delivery/fault-injection.ts'
 import type { Process, StoreCall } from '../core/delivery/fault-injection.ts'
 import { fc } from '../support/fast-check.ts'
-import { checksCoverage, shareOf } from '../support/length.ts'
+import { casesOfRun, checksCoverage, shareOf } from '../support/length.ts'
 import { advanceTime, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 
 virtualTime()
@@ -80,7 +80,7 @@ class Counter {
   }
 }
 
-describe.each(FAULTS.flatMap((fault) => [1, 2].map((times) => ({ fault, times }))))(
+describe.each(FAULTS.flatMap((fault) => casesOfRun([1, 2]).map((times) => ({ fault, times }))))(
   'the journal fault "$fault", $times in a row',
   ({ fault, times }) => {
     test.each(Array.from({ length: 9 }, (_, index) => index + 1))(

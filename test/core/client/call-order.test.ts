@@ -241,7 +241,7 @@ test('in any order, every call settles as documented, and no unstored or cancele
     expect(await collectUnhandled(() => check(program)), 'unhandled rejections').toEqual([])
   })
 
-  await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 150 })
+  await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 60 })
 })
 
 describe.each([0, 5] as const)('a reopening call that checks the status first, on a journal of %i ms', (journalMs) => {

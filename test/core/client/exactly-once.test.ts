@@ -127,7 +127,7 @@ test(
   { timeout: 300_000 },
   async () => {
     await fc.assert(fc.asyncProperty(aPlan, holds), {
-      numRuns: Number(process.env['BILLONCE_TEST_HISTORIES'] ?? (isFull ? shareOf(400) : 20)),
+      numRuns: Number(process.env['BILLONCE_TEST_HISTORIES'] ?? (isFull ? shareOf(400) : 10)),
     })
   },
 )

@@ -68,7 +68,7 @@ test('find returns the matching outcome for each entry state', async () => {
   expect(await billing.find(name('unknown'))).toMatchObject({ delivery: 'continues', reason: 'no-clear-reply' })
 })
 
-test('entries lists all entries of the scope, oldest first, across pages', async () => {
+test('entries lists all entries of the scope, oldest first, across pages', { tags: 'full' }, async () => {
   const { billing, anotherClient } = setUp()
   const other = anotherClient({ scope: 'other/test' })
 

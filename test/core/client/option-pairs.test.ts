@@ -44,8 +44,8 @@ async function expectBilled(billed: number, story: (shop: Shop) => Promise<void>
   vi.spyOn(console, 'error').mockReturnValue()
   const names = Object.keys(VARIANTS)
 
-  // The default run pairs only the first two variants with the others.
-  for (const [index, one] of casesOfRun(names, 2).entries()) {
+  // The default run pairs only the first variant with the others.
+  for (const [index, one] of casesOfRun(names).entries()) {
     for (const other of names.slice(index)) {
       const shop = new Shop({ ...VARIANTS[one], ...VARIANTS[other] })
       const result = await story(shop).then(() => shop.finish(), String)

@@ -8,6 +8,7 @@ import type { JournalStore } from 'billonce/extend'
 import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import type { Fault, Receiver } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, coffee, flushPending, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import {
   createJournalError,
@@ -368,7 +369,7 @@ const scenarios: [string, (billing: BillingClient) => Promise<Outcome | Queued>,
   ],
 ]
 
-describe.each(scenarios)('a journal that fails once during %s', (_what, call, faults) => {
+describe.each(casesOfRun(scenarios, 2))('a journal that fails once during %s', (_what, call, faults) => {
   const journalCallsToFail = 12
   const failurePoints = (['before', 'after'] as const).flatMap((side) =>
     Array.from({ length: journalCallsToFail }, (_, index) => [index + 1, side] as const),

@@ -7,6 +7,7 @@ import type { BillingClient } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
+import { isFull } from '../../support/length.ts'
 import {
   advanceTime,
   BASE_URL,
@@ -128,7 +129,7 @@ describe('overlapping deliveries in one client', () => {
 })
 
 describe('clients that work through the same backlog', () => {
-  const backlogSize = 50
+  const backlogSize = isFull ? 50 : 20
 
   test('send each entry once with resume()', async () => {
     const { billing, anotherClient, fakeApi } = setUp({ fakeApi: { latencyMs: 100 } })

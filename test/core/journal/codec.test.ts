@@ -5,6 +5,7 @@ import { describe, expect, test } from 'vitest'
 import type { JournalEntry } from '../../../src/core/model/entry/entry.ts'
 import { decodeEntry, encodeEntry } from '../../../src/core/journal/codec.ts'
 import { SAMPLE_STATES, sampleEntry } from '../../../src/testing/store-suite.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
@@ -134,7 +135,7 @@ function* partsOf(value: unknown, way: readonly string[] = []): Generator<readon
   for (const [name, part] of Object.entries(value)) yield* partsOf(part, [...way, name])
 }
 
-test.each(['pending', 'unknown', 'rejected'] as const)(
+test.each(casesOfRun(['pending', 'unknown', 'rejected'] as const))(
   'corrupting any field of a %s entry never causes an untyped error',
   async (state) => {
     const rejection = { kind: 'not-applied', status: 0, behindKey: true } as const

@@ -346,7 +346,7 @@ describe('a damaged, foreign or newer file', () => {
     }
   })
 
-  test('reports corrupt pages as damaged when a query reads them', async () => {
+  test('reports corrupt pages as damaged when a query reads them', { tags: 'full' }, async () => {
     await fill(200)
     for (let page = 6; page < 40; page++)
       overwrite(page * pageSize, Buffer.from(crypto.getRandomValues(new Uint8Array(pageSize))))

@@ -9,7 +9,7 @@ import { sqliteJournal } from '../../../src/core/journal/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { removeTree } from '../../support/files.ts'
-import { isLong, shareOf } from '../../support/length.ts'
+import { casesOfRun, isLong, shareOf } from '../../support/length.ts'
 import { SELF_KILL_SIGNAL } from '../../support/platform.ts'
 import { endPrograms, startProgram } from './programs.ts'
 
@@ -120,7 +120,7 @@ test('killing a process while it creates the journal leaves a valid file or none
 })
 
 test('keeps a write if the process is killed right after it was acknowledged', async () => {
-  for (const count of [1, 2, 300]) {
+  for (const count of casesOfRun([1, 2, 300])) {
     const program = startProgram(['crash', path, count, `crash-of-${count}`])
     expect((await program.ended).signal).toBe(SELF_KILL_SIGNAL)
     const there = (await opened(everything)).filter(({ operationId }) => operationId.startsWith(`crash-of-${count}-`))

@@ -80,7 +80,7 @@ describe('with start()', () => {
     expect(fakeApi.ledger.effects).toHaveLength(1)
   })
 
-  test('sends good writes that stand between two runs of bad ones', async () => {
+  test('sends good writes that stand between two runs of bad ones', { tags: 'full' }, async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { latencyMs: 50, faults: [status(500, isBroken)] } })
     billing.start()
     await advanceTime(1000)

@@ -1,6 +1,7 @@
 import { expect, test } from 'vitest'
 import { Deque } from '../../../src/core/scheduler/deque.ts'
 import { fc } from '../../support/fast-check.ts'
+import { isFull } from '../../support/length.ts'
 
 const step = fc.tuple(fc.constantFrom('push', 'pop', 'shift', 'insert', 'move'), fc.nat(20))
 
@@ -27,5 +28,5 @@ test('keeps the same order as an array', () => {
     }
   })
 
-  fc.assert(property)
+  fc.assert(property, { numRuns: isFull ? 100 : 20 })
 })

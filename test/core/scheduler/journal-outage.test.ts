@@ -67,10 +67,12 @@ async function setUpWorker(kind: 'clients' | 'tenants') {
 }
 
 describe.for(casesOfRun(['clients', 'tenants'] as const))('%s on one journal', (kind) => {
-  test.for([
-    ['timeout', hang],
-    ['unavailable', refuse],
-  ] as const)('log each outage once, and deliver afterwards (%s)', async ([name, fault]) => {
+  test.for(
+    casesOfRun([
+      ['timeout', hang],
+      ['unavailable', refuse],
+    ] as const),
+  )('log each outage once, and deliver afterwards (%s)', async ([name, fault]) => {
     const { fakeApi, runFor } = await setUpWorker(kind)
     const line = expect.stringContaining(`cannot read its journal (${name})`)
 
@@ -95,7 +97,7 @@ describe.for(casesOfRun(['clients', 'tenants'] as const))('%s on one journal', (
     expect(lines).toEqual([])
   })
 
-  test('log once if only some reads fail', async () => {
+  test('log once if only some reads fail', { tags: 'full' }, async () => {
     const { runFor } = await setUpWorker(kind)
     await runFor(60, (method) => (method === 'listDeliverable' ? refuse() : undefined))
     expect(lines).toHaveLength(1)

@@ -160,7 +160,7 @@ async function play(program: Program): Promise<void> {
 test('resume() delivers every write whose call began before it, and close() never makes it throw', async () => {
   const property = fc.asyncProperty(programs, (program) => settled(play(program)))
 
-  await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 50 })
+  await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 25 })
 })
 
 const troubles = fc.record({
@@ -265,5 +265,5 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
 test('deliverAll bills each queued write once, and throws only for a lasting fault', async () => {
   const property = fc.asyncProperty(programs, troubles, (program, trouble) => settled(playToTheEnd(program, trouble)))
 
-  await fc.assert(property, { numRuns: isFull ? shareOf(4000) : 8 })
+  await fc.assert(property, { numRuns: isFull ? shareOf(4000) : 4 })
 })

@@ -11,7 +11,7 @@ import type * as Postgres from 'billonce/postgres'
 import pg from 'pg'
 import { expect, onTestFinished, test } from 'vitest'
 import { isFull } from '../../support/length.ts'
-import { nodeArguments } from '../../support/node-program.ts'
+import { bundleProgram, nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import { hasReleases, loadRelease } from '../../support/releases.ts'
 import { BASE_URL, SCOPE, setUp } from '../../support/world.ts'
@@ -57,8 +57,8 @@ async function listen(server: ShopServer): Promise<string> {
   return `http://127.0.0.1:${(http.address() as AddressInfo).port}`
 }
 
-function startProcess(...args: string[]) {
-  const child = fork(join(import.meta.dirname, 'programs/shop.ts'), args, { execArgv: [...nodeArguments] })
+function startProcess(program: string, ...args: string[]) {
+  const child = fork(program, args, { execArgv: [...nodeArguments] })
   onTestFinished(() => void child.kill())
 
   return async (operationId: string, token: string): Promise<unknown> => {
@@ -71,7 +71,8 @@ function startProcess(...args: string[]) {
 test('two processes that race with different cards after a decline charge each order once', async () => {
   const { database, server } = await setUpShop()
   const baseUrl = await listen(server)
-  const processes = [startProcess(database.url, baseUrl), startProcess(database.url, baseUrl)]
+  const program = await bundleProgram(join(import.meta.dirname, 'programs/shop.ts'))
+  const processes = [1, 2].map(() => startProcess(program, database.url, baseUrl))
 
   for (let order = 1; order <= (isFull ? 10 : 3); order++) {
     await Promise.all(processes.map((pay) => pay(`order-${order}`, 'bad')))

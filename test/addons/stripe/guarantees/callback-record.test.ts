@@ -2,12 +2,15 @@
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { expect, onTestFinished, test } from 'vitest'
 import { billonce, jsonLines, temporaryFolder } from '../../../cli/cli.ts'
+import { casesOfRun } from '../../../support/length.ts'
 import { chairs, openShop } from '../shop.ts'
 
-test.each([
-  ['list', '--json'],
-  ['export', '--format', 'json'],
-])('billonce %s shows the order but not the internal record of callbacks', { timeout: 60_000 }, async (...command) => {
+test.each(
+  casesOfRun([
+    ['list', '--json'],
+    ['export', '--format', 'json'],
+  ]),
+)('billonce %s shows the order but not the internal record of callbacks', { timeout: 60_000 }, async (...command) => {
   const folder = temporaryFolder()
   const path = folder.file('journal.sqlite')
   const shop = openShop({ journal: sqliteJournal({ path }) })
