@@ -1,5 +1,7 @@
 // @module-tag long
 /** A worker that runs for weeks, with failures and pruning, must not grow. */
+// It measures the whole heap, so this file must not share a process with what other files have left running.
+// @vitest-environment-options { "process": "long-life" }
 import { getEventListeners } from 'node:events'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
