@@ -8,7 +8,7 @@ import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/util/time.ts'
 import { fc } from '../../support/fast-check.ts'
-import { isFull, isLong, shareOf } from '../../support/length.ts'
+import { isFull, shareOf } from '../../support/length.ts'
 import { BASE_URL, coffee, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
@@ -265,7 +265,5 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
 test('deliverAll bills each queued write once, and throws only for a lasting fault', async () => {
   const property = fc.asyncProperty(programs, troubles, (program, trouble) => settled(playToTheEnd(program, trouble)))
 
-  // A case with a bad row polls for 30 virtual minutes, so the long run has no time for ten times as many.
-  const fullRuns = isLong ? 1000 : 400
-  await fc.assert(property, { numRuns: isFull ? fullRuns : 4 })
+  await fc.assert(property, { numRuns: isFull ? shareOf(4000) : 4 })
 })
