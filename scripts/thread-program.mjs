@@ -7,7 +7,7 @@ import { build } from 'esbuild'
 export async function threadProgram() {
   const { outputFiles, metafile } = await build({
     absWorkingDir: fileURLToPath(new URL('..', import.meta.url)),
-    entryPoints: ['src/core/journal/sqlite/thread.ts'],
+    entryPoints: ['src/journals/sqlite/thread.ts'],
     bundle: true,
     platform: 'node',
     // Node evaluates a worker's code string as CommonJS.

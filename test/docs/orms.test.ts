@@ -1,5 +1,5 @@
 /**
- * Runs the Drizzle program of docs/production/postgres.md. test/backend/orms/apps.test.ts runs the page's other
+ * Runs the Drizzle program of docs/production/postgres.md. test/journals/postgres/orms/apps.test.ts runs the page's other
  * adapters.
  */
 // @module-tag long

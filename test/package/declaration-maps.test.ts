@@ -40,7 +40,7 @@ test.each([
 
   expect(await findDefinitions(file, [4, 5, 6])).toEqual([
     'src/core/client/client.ts: createBillingClient',
-    'src/core/journal/sqlite/journal.ts: sqliteJournal',
+    'src/journals/sqlite/journal.ts: sqliteJournal',
     expect.stringMatching(/^src\/core\/client\/.*: resume$/),
   ])
 })

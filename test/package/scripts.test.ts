@@ -91,7 +91,7 @@ describe('without PostgreSQL, browsers and git', () => {
   }
 
   test('the Node tests skip what needs PostgreSQL or the history, with a message', () => {
-    const files = ['test/core/model/key.test.ts', 'test/backend/postgres/journal.test.ts']
+    const files = ['test/core/model/key.test.ts', 'test/journals/postgres/journal.test.ts']
     const { status, stdout, stderr } = runVitest(['run', '--project', 'node', ...files])
     expect(status, stderr).toBe(0)
     expect(stdout).toMatch(/Test Files +1 passed \| 1 skipped/)

@@ -4,7 +4,7 @@ import { expect, test } from 'vitest'
 import expected from './data/expected.json' with { type: 'json' }
 import json from './data/indexeddb.json' with { type: 'json' }
 import { reportOf } from './operations.ts'
-import { newName, openJournal, openRaw } from '../core/journal/indexeddb-support.ts'
+import { newName, openJournal, openRaw } from '../journals/indexeddb/support.ts'
 
 const stored = json as unknown as {
   readonly version: number

@@ -4,7 +4,7 @@ import * as timers from 'node:timers'
 import { compileFunction } from 'node:vm'
 import type { WorkerOptions } from 'node:worker_threads'
 import { afterAll, beforeAll } from 'vitest'
-import type { ThreadData } from '../../src/core/journal/sqlite/protocol.ts'
+import type { ThreadData } from '../../src/journals/sqlite/protocol.ts'
 
 const threads = process.getBuiltinModule('node:worker_threads')
 const { Worker } = threads

@@ -1,5 +1,5 @@
 /** Gives other modules access to a ledger's internals. It imports only types, so they do not load the ledger. */
-import type { PostgresClient, PostgresPool } from '../../backend/postgres/connection/pool.ts'
+import type { PostgresClient, PostgresPool } from '../../journals/postgres/connection/pool.ts'
 import type { Ledger } from './ledger.ts'
 import type { GrantResult, RefundResult, RevokeResult } from './results.ts'
 import type { Described } from './rules.ts'

@@ -1,10 +1,10 @@
 /** The ledger's tables, and the statements that every call runs on them. Each statement serves many accounts at once. */
-import { buildProceduresDdl } from '../../backend/postgres/sql/procedures.ts'
-import type { Procedure } from '../../backend/postgres/sql/procedures.ts'
-import { buildMigrationScript, qualifyName, readTableNames } from '../../backend/postgres/sql/schema.ts'
-import type { Migration, PostgresJournalLocation, TableNames } from '../../backend/postgres/sql/schema.ts'
-import { NOW_MS, SETUP_CONDITION } from '../../backend/postgres/sql/statements.ts'
-import { HAS_MARK } from '../../backend/postgres/transaction/transaction-mark.ts'
+import { buildProceduresDdl } from '../../journals/postgres/sql/procedures.ts'
+import type { Procedure } from '../../journals/postgres/sql/procedures.ts'
+import { buildMigrationScript, qualifyName, readTableNames } from '../../journals/postgres/sql/schema.ts'
+import type { Migration, PostgresJournalLocation, TableNames } from '../../journals/postgres/sql/schema.ts'
+import { NOW_MS, SETUP_CONDITION } from '../../journals/postgres/sql/statements.ts'
+import { HAS_MARK } from '../../journals/postgres/transaction/transaction-mark.ts'
 
 /** Each statement takes its rows as JSON, and returns JSON in the column `result`. */
 export interface LedgerStatements {

@@ -1,4 +1,4 @@
-/** Each ORM on a pool of one connection, for test/backend/orms/apps.test.ts. That test writes the two files from the docs. */
+/** Each ORM on a pool of one connection, for test/journals/postgres/orms/apps.test.ts. That test writes the two files from the docs. */
 import { PrismaPg } from '@prisma/adapter-pg'
 import { kyselyAdapter, prismaAdapter } from 'billonce/postgres'
 import type { OrmAdapter } from 'billonce/postgres'

@@ -9,7 +9,7 @@ import { DAY_MS } from '../../../src/core/util/time.ts'
 import { createSessionBuilder, openShop } from '../../support/backoff-shop.ts'
 import { ignoreHints } from '../../support/ignore-hints.ts'
 import { after, began, named, replied } from '../model/fixtures.ts'
-import { contradict } from './session-backoff-cases.ts'
+import { contradict } from '../../journals/session-backoff-cases.ts'
 
 const session = (await createSessionBuilder())('due', 10 * DAY_MS, DAY_MS)
 const { contradiction } = contradict(session)

@@ -1,7 +1,7 @@
 import { tmpdir } from 'node:os'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { expect, test } from 'vitest'
-import { defaultJournal } from '../../../src/core/journal/default-none.ts'
+import { defaultJournal } from '../../../src/journals/default-none.ts'
 import { coffee, setUp } from '../../support/world.ts'
 
 test('does not say that an operation may be stored in a journal that never opened', async () => {

@@ -14,7 +14,7 @@ test.each([
 ])('%s() sends %i writes of %i bytes with a heap of 128 MB', { timeout: 180_000 }, async (step, count, bytes) => {
   const folder = temporaryFolder(fastTmpdir())
   onTestFinished(() => folder.remove())
-  const program = await bundleProgram(join(import.meta.dirname, '../journal/programs/large-backlog.ts'))
+  const program = await bundleProgram(join(import.meta.dirname, '../../journals/programs/large-backlog.ts'))
   const run = (name: string) => {
     const args = [name, folder.file('journal.sqlite'), String(count), String(bytes)]
     return promisify(execFile)(process.execPath, ['--max-old-space-size=128', program, ...args])

@@ -1,6 +1,6 @@
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
 import { expect, test } from 'vitest'
-import { newName } from '../journal/indexeddb-support.ts'
+import { newName } from '../../journals/indexeddb/support.ts'
 import { expectNextCardPaysOnce } from './next-card.ts'
 import { createDialect } from './server.ts'
 

@@ -4,7 +4,7 @@ import { createClient } from '@libsql/client/sqlite3'
 import { createBillingClient } from 'billonce'
 import { capacitorDriver, expoDriver, libsqlDriver, sqlJournal } from 'billonce/stores/sql'
 import type { SqlDriver } from 'billonce/stores/sql'
-import { createFakeCapacitor, createFakeExpo } from '../../core/journal/phone-sqlite.ts'
+import { createFakeCapacitor, createFakeExpo } from '../../journals/sql/phone-sqlite.ts'
 
 const [path = '', baseUrl = '', kind] = process.argv.slice(2)
 

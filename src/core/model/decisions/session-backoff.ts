@@ -23,7 +23,7 @@ export function isSessionInBackoff(entry: JournalEntry, nowMs: number): boolean 
 
 /**
  * Returns the period in which the entry needs no look-up and can raise no alert; see `ListFilter.skipInBackoff`. The only
- * alert of such a payment session begins three days after the look-up. backend/postgres/sql/listing.ts has the same rule in
+ * alert of such a payment session begins three days after the look-up. journals/postgres/sql/listing.ts has the same rule in
  * SQL.
  */
 export function findSkippableBackoff(entry: JournalEntry): Period | undefined {
