@@ -4,7 +4,7 @@ import { awaitsDecision, isPaymentSession, isUnprocessedTry, TRY_FIELD } from '.
 import { isStoppedWithoutResult } from '../../core/model/entry/entry.ts'
 import type { JournalEntry, RejectedEntry, SucceededEntry } from '../../core/model/entry/entry.ts'
 import { DECLINE_CODES } from '../../core/billing-api/dialects/backend-error.ts'
-import type { PageAnswer, Received } from '../page-routes/responses.ts'
+import type { PageAnswer, Received } from '../page/responses.ts'
 
 /**
  * Against card testing. Tries that the provider did not process do not count, so that an outage locks no

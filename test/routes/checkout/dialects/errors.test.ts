@@ -368,7 +368,7 @@ describe("Square's package", () => {
   const codes: string[] = Object.values(ErrorCode)
 
   test('has every code and category that the dialect names', () => {
-    const source = readFileSync(new URL('../../../../src/backend/checkout/dialects/square.ts', import.meta.url), 'utf8')
+    const source = readFileSync(new URL('../../../../src/routes/checkout/dialects/square.ts', import.meta.url), 'utf8')
     const named = source.match(/(?<=')[A-Z]+(?:_[A-Z]+)+(?=')|(?<=^ +)[A-Z]+(?:_[A-Z]+)+(?=:)/gm) ?? []
     expect(named).toEqual(expect.arrayContaining(['TEMPORARY_ERROR', 'CVV_FAILURE']))
     expect([...codes, ...Object.values(ErrorCategory)]).toEqual(expect.arrayContaining(named))
