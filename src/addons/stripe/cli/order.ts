@@ -1,11 +1,11 @@
 /** Explains the state of a Stripe order, from the journal or from the live payment intent. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { decodeRevision, FREE_PAYMENT_ID, isOrderEntry } from '../../addons/stripe/order/state.ts'
-import { CliError, EXIT, usageError } from '../errors.ts'
-import { escapeControls } from '../output/format.ts'
-import type { Advice } from './advice.ts'
-import { DUE_CALLBACK } from './stripe-alert.ts'
-import { DO_NOT_CHARGE } from './write.ts'
+import { decodeRevision, FREE_PAYMENT_ID, isOrderEntry } from '../order/state.ts'
+import { CliError, EXIT, usageError } from '../../../cli/errors.ts'
+import { escapeControls } from '../../../cli/output/format.ts'
+import type { Advice } from '../../../cli/explain/advice.ts'
+import { DUE_CALLBACK } from './alerts.ts'
+import { DO_NOT_CHARGE } from '../../../cli/explain/write.ts'
 
 /** A payment intent's status, as just fetched from Stripe. */
 export interface LiveIntent {

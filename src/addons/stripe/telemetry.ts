@@ -1,7 +1,7 @@
 /** Spans and metrics for the calls, Stripe requests and callbacks of `stripePayments`. */
 import { SpanKind, SpanStatusCode } from '@opentelemetry/api'
 import type { Attributes, Histogram, Meter, Tracer } from '@opentelemetry/api'
-import type { PaymentEvent, PaymentStepEvent } from '../addons/stripe/events.ts'
+import type { PaymentEvent, PaymentStepEvent } from './events.ts'
 
 /** Histogram boundaries in seconds, up to the 60 seconds that a callback may take. */
 const BUCKETS = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 20, 60]
