@@ -30,7 +30,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
   describe(`on ${version}`, () => {
     test("the checkout's claim and its report of an unknown payment wait for the flush", async () => {
       const { handlers, writes } = await runGuide<'charge' | 'onUnknownPayment'>(version, {
-        page: 'examples/recipes/checkout-mongoose.md',
+        page: 'docs/recipes/checkout-mongoose.md',
         markers: ['onUnknownPayment'],
         result: '{ ...billing.onSettled, ...webhook }',
       })
@@ -43,7 +43,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
 
     test("Stripe's claim and the switch to cash wait for the flush", async () => {
       const { handlers, writes, app } = await runGuide<'onPaid'>(version, {
-        page: 'examples/recipes/stripe-mongoose.md',
+        page: 'docs/recipes/stripe-mongoose.md',
         markers: ['onPaid', 'payments.cancel'],
         result: 'payments',
       })

@@ -1,5 +1,5 @@
 /**
- * Joins examples/recipes/stripe-subscriptions.md and docs/addons/credits/ledger.md as they say, and takes them through an
+ * Joins docs/recipes/stripe-subscriptions.md and docs/addons/credits/ledger.md as they say, and takes them through an
  * ordinary year's histories.
  */
 // @module-tag full
@@ -15,7 +15,7 @@ import { virtualTime } from '../support/world.ts'
 import { blocksOf, readFile, textOf } from './markdown.ts'
 import { Guide, joinBlocks } from './stripe-guide.ts'
 
-const PAGE = 'examples/recipes/stripe-subscriptions.md'
+const PAGE = 'docs/recipes/stripe-subscriptions.md'
 const [PACK, PRO, TEAM, YEARLY] = [100_000, 500_000, 2_000_000, 6_000_000]
 /** The first month has 30 days. */
 const START_MS = Date.UTC(2030, 3, 1)

@@ -21,9 +21,9 @@ import { blocksOf, textOf } from './markdown.ts'
 
 const listPrograms = (path: string): string[] => blocksOf(textOf(path), 'js').map(({ code }) => code)
 const [vercelClient = '', vercelRoute = ''] = listPrograms('docs/production/serverless.md')
-const [cloudflare = ''] = listPrograms('examples/recipes/cloudflare-worker.md')
-const [durableObject = ''] = listPrograms('examples/recipes/durable-object.md')
-const [lambda = ''] = listPrograms('examples/recipes/aws-lambda.md')
+const [cloudflare = ''] = listPrograms('docs/recipes/cloudflare-worker.md')
+const [durableObject = ''] = listPrograms('docs/recipes/durable-object.md')
+const [lambda = ''] = listPrograms('docs/recipes/aws-lambda.md')
 const usage = (id: string) => ({ id, customer: 'cus_1', occurredAt: new Date(Date.now() + 60_000).toISOString() })
 
 /** Writes files into a new folder inside the repository, where `billonce` resolves by name. */

@@ -1,5 +1,5 @@
 /**
- * Takes the blocks of examples/recipes/stripe-subscriptions.md through ordinary weeks. stripe-checkout.test.ts compiles
+ * Takes the blocks of docs/recipes/stripe-subscriptions.md through ordinary weeks. stripe-checkout.test.ts compiles
  * them.
  */
 import { savedFailure, status } from 'billonce/testing'
@@ -12,7 +12,7 @@ import { newDatabase } from '../support/postgres.ts'
 import { virtualTime } from '../support/world.ts'
 import { Guide, joinBlocks } from './stripe-guide.ts'
 
-const PAGE = 'examples/recipes/stripe-subscriptions.md'
+const PAGE = 'docs/recipes/stripe-subscriptions.md'
 const SESSION_URL = /\/c\/pay\/cs_/
 
 interface Saas {

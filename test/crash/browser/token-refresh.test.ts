@@ -17,7 +17,7 @@ async function setUp() {
 
   // The app gets its first token as it launches.
   const html = await buildPage([
-    readBlock('function fetchToken', 'examples/recipes/token-refresh.md'),
+    readBlock('function fetchToken', 'docs/recipes/token-refresh.md'),
     'await session.refresh()',
     readBlock('tokenCredentials('),
   ])
