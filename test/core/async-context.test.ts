@@ -1,5 +1,6 @@
 /** A server keeps each request's tenant in `AsyncLocalStorage`. No callback may see the tenant of another request. */
 import { AsyncLocalStorage } from 'node:async_hooks'
+import { execFileSync } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
@@ -7,7 +8,8 @@ import { stripePayments } from 'billonce/stripe'
 import { createTenants } from 'billonce/tenants'
 import { createFakeApi, status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
-import { expect, onTestFinished, test, vi } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
+import { nodeArguments } from '../support/node-program.ts'
 
 // In real time, because a fake timer runs its callback in the context of the code that advances the clock.
 const WAIT = { timeout: 20_000 }
@@ -92,11 +94,45 @@ test('the handler of an awaited call has its context, and so has every handler o
   expect(listHandled().map(({ context }) => context)).toEqual(['awaited', ...TENANTS.map(() => 'cron')])
 })
 
-test('background work does not keep the context of the request that has imported billonce', async () => {
-  vi.resetModules()
-  const { runDetached } = await tenant.run('first request', () => import('../../src/core/async-context.ts'))
+/** Runs a module in a new process, and returns what it prints. `url` is that of the code under test. */
+function runInNode(flags: readonly string[], code: string): string {
+  const url = new URL('../../src/core/async-context.ts', import.meta.url)
+  const program = `import * as hooks from 'node:async_hooks'; const url = ${JSON.stringify(url)}; ${code}`
+  const args = [...nodeArguments, ...flags, '--input-type=module', '--eval', program]
+  return execFileSync(process.execPath, args, { encoding: 'utf8' }).trim()
+}
 
-  expect(tenant.run('second request', () => runDetached(() => tenant.getStore()))).toBeUndefined()
+// Node has two implementations of `AsyncLocalStorage`, and this flag selects the one that is not its default.
+const OTHER_IMPLEMENTATION = process.versions.node.startsWith('22.')
+  ? '--experimental-async-context-frame'
+  : '--no-async-context-frame'
+
+// If this fails on a new Node, it has renamed a symbol. The printed resource shows the name to add to `STORE_SYMBOLS`.
+test.each([[[]], [[OTHER_IMPLEMENTATION]]])(
+  'background work does not keep the context of the request that has imported billonce, with the flags %j',
+  (flags) => {
+    const code = `
+      const tenant = new hooks.AsyncLocalStorage()
+      const { runDetached } = await tenant.run('first request', () => import(url))
+      const seen = await tenant.run('second request', () =>
+        runDetached(async () => [tenant.getStore(), await new Promise((done) => setTimeout(() => done(tenant.getStore())))]))
+      console.log(seen.some(Boolean) ? tenant.run('a store', () => new hooks.AsyncResource('sample')) : 'no context')`
+
+    expect(runInNode(flags, code)).toBe('no context')
+  },
+)
+
+test('the import leaves no async resource that Jest would report as an open handle', () => {
+  const code = `
+    const open = new Map()
+    hooks.createHook({
+      init: (id, type, _, resource) => resource instanceof hooks.AsyncResource && open.set(id, type),
+      destroy: (id) => open.delete(id),
+    }).enable()
+    await import(url)
+    setImmediate(() => setImmediate(() => console.log([...open.values()])))`
+
+  expect(runInNode([], code)).toBe('[]')
 })
 
 test('a host whose waitUntil needs a request still waits for the handlers of queued writes', async () => {

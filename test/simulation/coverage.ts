@@ -3,6 +3,7 @@ import type { BillingEvent } from 'billonce'
 import { ENTRY_STATES } from '../../src/core/model/entry/entry.ts'
 import type { PendingReason, SendingReason, UnknownReason } from '../../src/core/model/entry/entry.ts'
 import { HANDLER_FAULTS } from './handlers.ts'
+import { OWED_ANSWERS } from './invoices.ts'
 import { JOURNAL_FAULTS } from './journal.ts'
 import { NETWORK_FAULTS, SERVER_FAULTS } from './network.ts'
 import type { World } from './world.ts'
@@ -20,6 +21,7 @@ const REASONS: readonly (PendingReason | SendingReason | UnknownReason)[] = [
   'recorded-failure',
   'key-conflict',
   'takes-no-key',
+  'superseded',
 ]
 const OUTCOMES = ['succeeded', 'accepted', 'rejected', 'deferred', 'canceled', 'unknown', 'queued']
 
@@ -30,6 +32,7 @@ export class Coverage {
       ...NETWORK_FAULTS.map((how) => `network ${how}`),
       ...SERVER_FAULTS.map((how) => `server ${how}`),
       ...['works', ...HANDLER_FAULTS].map((how) => `handler ${how}`),
+      ...OWED_ANSWERS.map((how) => `isOwed ${how}`),
       ...ENTRY_STATES.map((state) => `state ${state}`),
       ...REASONS.map((reason) => `reason ${reason}`),
       ...OUTCOMES.map((status) => `outcome ${status}`),

@@ -230,7 +230,7 @@ export class Network {
 export function buildReceipt({ id, sent, amount }: Effect): object {
   const { currency } = JSON.parse(sent.body) as { currency?: string }
   const about = { usage: { quantity: amount }, credits: { amount, balance: 100 } }[sent.kind] ?? { amount, currency }
-  return { id, ...about }
+  return { id, status: 'succeeded', ...about }
 }
 
 function errorReply(status: number, code: string, headers: Readonly<Record<string, string>> = {}): AttemptResponse {

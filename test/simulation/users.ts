@@ -32,6 +32,8 @@ export interface Observation {
   readonly operation: string
   readonly deadlineMs: number
   readonly began: Moment
+  /** It is a call that waits for its outcome. */
+  isWaiting?: boolean
   /** The lease holder has crashed or given up, and nothing else keeps this process from sending. */
   isFree?: boolean
   /** Absent while the call is running, and forever if its process crashes. */
@@ -70,6 +72,7 @@ export class Users {
         // A forced revision reads the journal first, which has its own timeout.
         const deadlineMs = (step.deadlineMs ?? DEADLINE_MS) + (step.as === 'forced' ? DEADLINE_MS : 0)
         const told = this.#ask(by, step.do, operation, deadlineMs, () => this.#write(by, step, kind, operation))
+        told.isWaiting = !step.background
         if (!step.background) void this.#look(told, kind)
         return
       }

@@ -8,6 +8,7 @@ import { getKeyExpiryMs, isInDoubt } from '../../src/core/model/entry/entry.ts'
 import type { JournalEntry } from '../../src/core/model/entry/entry.ts'
 import { seeded } from '../support/seeded.ts'
 import { Handlers } from './handlers.ts'
+import { Invoices } from './invoices.ts'
 import { Disk } from './journal.ts'
 import { KEY_RETENTION_MS, LONGEST_REQUEST_MS, Network } from './network.ts'
 import { describe } from './plan.ts'
@@ -27,6 +28,7 @@ export class World {
   readonly network: Network
   readonly users: Users
   readonly handlers: Handlers
+  readonly invoices: Invoices
   readonly places: Place[] = []
   readonly processes: Process[] = []
   /** A log of the scenario, one line per event. */
@@ -48,6 +50,7 @@ export class World {
       const who = this.processes.indexOf(process)
       this.#take({ do: 'crash', who, downMs: 1000 })
     })
+    this.invoices = new Invoices(plan.seed, this.happened)
     const { platform, places } = plan.setting
     for (const name of ['A', 'B'].slice(0, places)) {
       const place: Place = {
@@ -168,11 +171,12 @@ export class World {
     }
     const dialect = takesKeys ? base : { ...base, withKey }
     const onSettled = this.handlers.createOption(name, () => process)
+    const owed = this.invoices.createOption(() => process)
     const process: Process = new Process(
       name,
       place,
       this.network,
-      { dialect, operationIds, onSettled },
+      { dialect, operationIds, onSettled, ...owed },
       isBatched,
       this,
     )
@@ -215,6 +219,7 @@ export class World {
   async #settle(): Promise<void> {
     this.note('— the faults end —')
     this.handlers.isHealed = true
+    this.invoices.isHealed = true
     const sleepsMs = this.plan.steps.map((step) => (step.do === 'sleep' ? step.ms : 0))
     for (const { machine } of this.places) {
       machine.isOnline = true

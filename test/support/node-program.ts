@@ -5,10 +5,13 @@ import { dirname, join } from 'node:path'
 import { build, type OnLoadResult } from 'esbuild'
 import { programText } from './thread-as-text.ts'
 
+// Before Node 22.18, a test's worker strips types only because of this flag, which its children do not inherit.
+const needsStripFlag = !process.features.typescript || process.execArgv.includes('--experimental-strip-types')
+
 /** Node flags that resolve `billonce` to the sources and strip types. They go before the program's path. */
 export const nodeArguments: readonly string[] = [
   '--conditions=billonce-source',
-  ...(process.features.typescript ? [] : ['--experimental-strip-types']),
+  ...(needsStripFlag ? ['--experimental-strip-types'] : []),
   '--disable-warning=ExperimentalWarning',
 ]
 
@@ -31,7 +34,7 @@ export async function bundleProgram(path: string): Promise<string> {
     format: 'esm',
     target: 'node22',
     conditions: ['billonce-source'],
-    external: ['libsql', 'pg'],
+    external: ['cli-progress', 'commander', 'libsql', 'pg'],
     plugins: [{ name: 'thread', setup: (bundler) => bundler.onLoad({ filter: /sqlite[\\/]program\.ts$/ }, thread) }],
   })
   // Another worker may be running the same program, so replace the file in one step.

@@ -1,13 +1,14 @@
 /** Opens a call's entry so that a browser's journal keeps it, even if the page unloads meanwhile. */
 import { BackpressureError, JournalUnavailableError } from '../errors.ts'
-import { MAY_BE_STORED } from '../journal/journal.ts'
+import { withStoredWarning } from '../journal/journal.ts'
 import { unloadGuards } from '../journal/unload-guard.ts'
 import { initEntry } from '../model/entry/entry.ts'
 import type { JournalEntry } from '../model/entry/entry.ts'
 import { findMissingValue } from '../model/operation/identifiers.ts'
 import type { WriteContext } from './context.ts'
-import { buildEntryDraft, markIfQueuedCharge, openEntry } from './open-entry.ts'
+import { buildEntryDraft, openEntry } from './open-entry.ts'
 import type { Call, OpenResult, OpenOptions } from './open-entry.ts'
+import { markIfQueuedCharge } from './queued-charge.ts'
 
 /** Like {@link openEntry}. */
 export function openGuardedEntry(context: WriteContext, call: Call, options: OpenOptions): Promise<OpenResult> {
@@ -23,9 +24,7 @@ export function openGuardedEntry(context: WriteContext, call: Call, options: Ope
       throw error
     })
     .catch((error: unknown) => {
-      const lacksWarning = error instanceof JournalUnavailableError && !error.message.endsWith(MAY_BE_STORED)
-      if (guarded.hasCopy() && lacksWarning) error.message += MAY_BE_STORED
-      throw error
+      throw guarded.hasCopy() && error instanceof JournalUnavailableError ? withStoredWarning(error) : error
     })
     .finally(guarded.end)
 }

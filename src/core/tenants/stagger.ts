@@ -1,7 +1,7 @@
 /** Starts the work of many scopes gradually. */
-import { raceDeadline } from '../async.ts'
 import type { Clock } from '../runtime.ts'
 import type { ScopeClients } from './scope-clients.ts'
+import { Slots } from './slots.ts'
 
 const SLOTS = 8
 /**
@@ -16,30 +16,19 @@ const MAX_SLOT_MS = 100
  * server, and a customer's call would wait behind all their journal queries.
  */
 export class Stagger {
-  readonly #clock: Clock
   readonly #clients: ScopeClients
-  readonly #waiting: (() => void)[] = []
-  #freeSlots = SLOTS
+  readonly #slots: Slots
+  readonly #isSaturated: (() => boolean) | undefined
 
-  constructor(clock: Clock, clients: ScopeClients) {
+  /** @param isSaturated while it returns `true`, a scope starts only when another has ended */
+  constructor(clock: Clock, clients: ScopeClients, isSaturated?: () => boolean) {
+    this.#isSaturated = isSaturated
     this.#clients = clients
-    this.#clock = clock
+    this.#slots = new Slots(clock, SLOTS, MAX_SLOT_MS)
   }
 
   /** Runs `work` when a slot is free, in the order of the calls. */
-  async run<T>(scope: string, work: () => Promise<T>): Promise<T> {
-    if (this.#freeSlots > 0) this.#freeSlots -= 1
-    else await new Promise<void>((resolve) => this.#waiting.push(resolve))
-
-    const working = work()
-    const ended = Promise.allSettled([working])
-    while (!(await raceDeadline(this.#clock, ended, this.#clock.monotonicMs() + MAX_SLOT_MS)))
-      if (!this.#clients.isStartingUp(scope)) break
-
-    const next = this.#waiting.shift()
-    if (next) next()
-    else this.#freeSlots += 1
-
-    return await working
+  run<T>(scope: string, work: () => Promise<T>): Promise<T> {
+    return this.#slots.run(work, () => this.#clients.isStartingUp(scope) || this.#isSaturated?.() === true)
   }
 }

@@ -13,15 +13,37 @@ export function isWellFormed(text: string): boolean {
   return !LONE_SURROGATE.test(text)
 }
 
+/** Every attempt stores the body again, and a process has to hold several at once. */
+export const MAX_JSON_BYTES = 1_000_000
+
+/**
+ * Stops a copy that could exhaust the heap. It counts only the fewest bytes that array items and properties take as JSON,
+ * so data that fits never runs out of it. Strings are not copied, and do not count.
+ */
+interface SizeBudget {
+  /** The field that the error names. */
+  readonly path: string
+  leftBytes: number
+}
+
+export function throwTooLarge(path: string): never {
+  throwInvalid(path, 'is larger than 1 MB as JSON. Store the data elsewhere, and pass its ID')
+}
+
 /**
  * Validates and deep-copies plain data. Calls `toJSON`, as on a `Date` or `URL`, and drops `undefined` properties.
  * Rejects what JSON would lose or change: functions, symbols, BigInt, NaN, infinities, numbers above 2^53 - 1, class
  * instances such as maps, and cycles.
  *
- * @throws {InvalidInputError} with the path of the invalid value
+ * @param budget several calls may share one
+ * @throws {InvalidInputError} with the path of the invalid value, or the budget's path if the data is too large to copy
  */
-export function readJson(value: unknown, path: string): JsonValue {
-  return readValue(value, path, [])
+export function readJson(
+  value: unknown,
+  path: string,
+  budget: SizeBudget = { path, leftBytes: MAX_JSON_BYTES },
+): JsonValue {
+  return readValue(value, path, [], budget)
 }
 
 /** Like `readJson`, but requires an object. */
@@ -42,7 +64,7 @@ export function findField(json: JsonValue | undefined, name: string): JsonValue 
   return value
 }
 
-function readValue(value: unknown, path: string, ancestors: readonly object[]): JsonValue {
+function readValue(value: unknown, path: string, ancestors: readonly object[], budget: SizeBudget): JsonValue {
   /** Deep enough for any metadata, shallow enough that no stack overflows. */
   const MAX_DEPTH = 64
 
@@ -61,21 +83,36 @@ function readValue(value: unknown, path: string, ancestors: readonly object[]): 
   const itemAncestors = [...ancestors, value]
 
   if (Array.isArray(value)) {
+    spend(budget, value.length * '0,'.length)
     // `map` would skip the holes of a sparse array, which must be rejected like `undefined`.
-    return Array.from(value as readonly unknown[], (item, index) => readValue(item, `${path}[${index}]`, itemAncestors))
+    return Array.from(value as readonly unknown[], (item, index) =>
+      readValue(item, `${path}[${index}]`, itemAncestors, budget),
+    )
   }
 
+  // A Buffer's `toJSON` makes an array of its bytes, so check its size first.
+  if (ArrayBuffer.isView(value) && value.byteLength > budget.leftBytes) throwTooLarge(budget.path)
   const json = applyToJson(value)
-  if (json !== value) return readValue(json, path, itemAncestors)
+  if (json !== value) return readValue(json, path, itemAncestors, budget)
 
   assertPlainObject(value, path)
   const read = Object.create(null) as Record<string, JsonValue>
-  for (const [name, item] of Object.entries(value)) {
+  // `Object.entries` would copy every property before the first is counted.
+  for (const name of Object.keys(value)) {
     // A property name can contain a lone surrogate too.
-    readValue(name, path, ancestors)
-    if (item !== undefined) read[name] = readValue(item, `${path}.${name}`, itemAncestors)
+    readValue(name, path, ancestors, budget)
+    const item = (value as Readonly<Record<string, unknown>>)[name]
+    if (item === undefined) continue
+
+    spend(budget, '"":0,'.length)
+    read[name] = readValue(item, `${path}.${name}`, itemAncestors, budget)
   }
   return read
+}
+
+function spend(budget: SizeBudget, bytes: number): void {
+  budget.leftBytes -= bytes
+  if (budget.leftBytes < 0) throwTooLarge(budget.path)
 }
 
 /** The result of the object's `toJSON`, or the object itself if it has none. */

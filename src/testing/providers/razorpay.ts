@@ -71,8 +71,20 @@ export class FakeRazorpay extends FakeProvider {
     if (method === 'POST' && pathname === '/v1/orders') return this.#create(body)
     if (method === 'GET' && pathname === '/v1/orders')
       return list(this.payments.map((payment) => this.#toJson(payment)).toReversed())
-    const payment = this.payments.find(({ id }) => method === 'GET' && pathname === `/v1/orders/${id}`)
-    return payment ? respond(200, this.#toJson(payment)) : reject(400, 'No order has this ID.')
+
+    const [, orderId, isForPayments] = /^\/v1\/orders\/([^/]+)(\/payments)?$/.exec(pathname) ?? []
+    const payment = this.payments.find(({ id }) => method === 'GET' && id === orderId)
+    if (!payment) return reject(400, 'No order has this ID.')
+    return isForPayments ? list(this.#listCaptures(payment)) : respond(200, this.#toJson(payment))
+  }
+
+  /** The order's payments, without failed attempts. Only a full refund changes a payment's status. */
+  #listCaptures({ id, captured, refunded, currency }: FakePayment): object[] {
+    if (captured === 0) return []
+
+    const status = refunded >= captured ? 'refunded' : 'captured'
+    const money = { amount: captured, amount_refunded: refunded, currency }
+    return [{ id: id.replace('order', 'pay'), entity: 'payment', order_id: id, status, captured: true, ...money }]
   }
 
   #create(body: RequestJson): Response {

@@ -1,8 +1,8 @@
 /** Amounts, quantities and event times reach the server exactly as given, or are rejected. */
-import { InvalidInputError, standard } from 'billonce'
+import { InvalidInputError, jsonWrite, standard } from 'billonce'
 import type { ChargeParams, CreditsParams, UsageParams } from 'billonce'
 import { status } from 'billonce/testing'
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { BASE_URL, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
 
@@ -358,6 +358,41 @@ test.each([
 
   expect(await record(count - 100)).toMatchObject({ status: 'succeeded' })
   expect(fakeApi.ledger.effects).toHaveLength(1)
+})
+
+test('rejects a large Buffer or array without reading its items', async () => {
+  const { billing } = setUp()
+  const read = vi.fn<() => number>(() => 0)
+  const file = Object.assign(Buffer.alloc(2_000_000), { toJSON: read })
+  const rows = Object.defineProperty(Array.from({ length: 600_000 }), 0, { get: read })
+
+  for (const metadata of [{ file }, { rows }]) {
+    const call = billing.recordUsage({ meter: 'pages', quantity: 1, metadata }, order)
+    await expect(settled(call)).rejects.toMatchObject({ field: 'metadata', message: expect.stringContaining('1 MB') })
+  }
+
+  expect(read).not.toHaveBeenCalled()
+})
+
+test.each([
+  ['numbers', Array.from({ length: 499_900 }, () => 0)],
+  ['objects', Array.from({ length: 142_800 }, () => ({ '': 0, left: undefined }))],
+])('accepts just under 1 MB of %s', { tags: 'full' }, async (_, rows) => {
+  const { billing } = setUp({ client: { fetch: async () => Response.json({ id: 'us_1' }) } })
+
+  const outcome = await settled(billing.recordUsage({ meter: 'pages', quantity: 1, metadata: { rows } }, order))
+
+  expect(outcome.status).toBe('succeeded')
+})
+
+test('accepts a file of over 1 MB that readParams does not send', { tags: 'full' }, async () => {
+  const readParams = ({ file }: { file: Buffer }) => ({ bytes: file.length })
+  const upload = jsonWrite({ kind: 'upload', path: 'v1/uploads', readParams })
+  const { billing } = setUp({ client: { writes: [upload], fetch: async () => Response.json({ id: 'up_1' }) } })
+
+  const outcome = await settled(billing.write(upload, { file: Buffer.alloc(1_100_000) }, order))
+
+  expect(outcome.status).toBe('succeeded')
 })
 
 test('still sends a stored write of over 1 MB', async () => {

@@ -8,7 +8,7 @@ import { expect, test } from 'vitest'
 import { DAY_MS } from '../../../src/core/util/time.ts'
 import { createSessionBuilder, openShop } from '../../support/backoff-shop.ts'
 import { ignoreHints } from '../../support/ignore-hints.ts'
-import { after, began, named, replied } from '../model/fixtures.ts'
+import { after, began, newEntry, responded } from '../model/fixtures.ts'
 import { contradict } from '../../journals/session-backoff-cases.ts'
 
 const session = (await createSessionBuilder())('due', 10 * DAY_MS, DAY_MS)
@@ -29,7 +29,7 @@ test('resume() looks up a payment session', async () => {
 
 test.each([
   ['an open', session],
-  ['a final', after(named(), began, replied(1, 'succeeded'))],
+  ['a final', after(newEntry(), began, responded(1, 'succeeded'))],
 ])('finds the contradiction of %s entry', async (_, entry) => {
   const journal = await openWith({ ...entry, contradiction })
   expect(await findAlerts(journal)).toMatchObject([{ reason: 'contradicted' }])
@@ -37,7 +37,7 @@ test.each([
 })
 
 test.each([true, false])('finds a due handler if `list` obeys `flagged` (listUnhandled: %s)', async (hasMethod) => {
-  const entry = { ...after(named(), began, replied(1, 'succeeded')), notes: { onSettled: {} } }
+  const entry = { ...after(newEntry(), began, responded(1, 'succeeded')), notes: { onSettled: {} } }
   const journal = await openWith(entry)
   const own: JournalStore = {
     ...journal,

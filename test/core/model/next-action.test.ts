@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { JournalEntry } from '../../../src/core/model/entry/entry.ts'
 import { decideNextAction } from '../../../src/core/model/decisions/next-action.ts'
 import type { Situation } from '../../../src/core/model/decisions/next-action.ts'
-import { after, began, canceled, HOUR_MS, named, NAMED_AT_MS, replied } from './fixtures.ts'
+import { after, began, canceled, HOUR_MS, newEntry, NAMED_AT_MS, responded } from './fixtures.ts'
 
 const NOW_MS = NAMED_AT_MS + 60_000
 /** A situation in which nothing prevents the next attempt. */
@@ -20,17 +20,23 @@ const ready: Situation = {
   credentials: 'available',
 }
 
-const pending = named()
+const pending = newEntry()
 /** An attempt is in flight, and this client holds the lease. */
-const sending = after(named(), began)
-const tried = after(sending, replied(1, 'unclear'))
+const sending = after(newEntry(), began)
+const tried = after(sending, responded(1, 'unclear'))
 const heldBack = (reason: 'offline' | 'other-login' | 'no-credentials'): JournalEntry =>
-  after(named(), { kind: 'held', reason, nextAttemptAtMs: 0 })
-const second = named({ revision: 2 })
-const paid = after(named({ revision: 2 }), began, replied(1, 'succeeded'))
-const contradicted = after(named({ revision: 2 }), began, replied(1, 'refused behind the key'), replied(1, 'succeeded'))
-const keyless = named({ keyed: false })
-const old = (changes: Parameters<typeof named>[0] = {}): JournalEntry => named({ sendBeforeAtMs: null, ...changes })
+  after(newEntry(), { kind: 'held', reason, nextAttemptAtMs: 0 })
+const second = newEntry({ revision: 2 })
+const paid = after(newEntry({ revision: 2 }), began, responded(1, 'succeeded'))
+const contradicted = after(
+  newEntry({ revision: 2 }),
+  began,
+  responded(1, 'refused behind the key'),
+  responded(1, 'succeeded'),
+)
+const keyless = newEntry({ keyed: false })
+const old = (changes: Parameters<typeof newEntry>[0] = {}): JournalEntry =>
+  newEntry({ sendBeforeAtMs: null, ...changes })
 
 const DAY_LATER = { nowMs: NAMED_AT_MS + 24 * HOUR_MS }
 const stop = { kind: 'stop' }
@@ -41,7 +47,7 @@ const wait = (until: string) => ({ kind: 'wait', until })
 test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: object]>([
   ['sends a new entry', pending, {}, send],
   ['retries after a lost response', tried, {}, send],
-  ['does nothing with a final entry', after(named(), canceled()), {}, stop],
+  ['does nothing with a final entry', after(newEntry(), canceled()), {}, stop],
   [
     'corrects the entry’s times after the clock was set back',
     pending,
@@ -100,7 +106,7 @@ test.each<[what: string, entry: JournalEntry, at: Partial<Situation>, move: obje
   ],
   [
     'stops with window-over if this journal has also sent the expired key',
-    after(old({ mayPredateJournal: true }), began, replied(1, 'unclear')),
+    after(old({ mayPredateJournal: true }), began, responded(1, 'unclear')),
     DAY_LATER,
     change({ kind: 'ended', reason: 'window-over' }),
   ],

@@ -14,12 +14,12 @@ import {
   draft,
   ended,
   HOUR_MS,
-  named,
+  newEntry,
   NAMED_AT_MS,
   notSent,
   receipt,
   rejection,
-  replied,
+  responded,
 } from './fixtures.ts'
 
 const context: OutcomeContext = { nowMs: NAMED_AT_MS + 10_000, source: 'receiver', durable: true }
@@ -41,33 +41,37 @@ describe('outcomes', () => {
   test.each<[string, JournalEntry, object]>([
     [
       'new',
-      named(),
+      newEntry(),
       { ...base(0), status: 'deferred', reason: 'not-yet-tried', sendBeforeAtMs: NAMED_AT_MS + HOUR_MS },
     ],
     [
       'pending and rate-limited',
-      after(named({ sendBeforeAtMs: null }), began, waiting(replied(1, 'not-accepted'), context.nowMs + 7000)),
+      after(newEntry({ sendBeforeAtMs: null }), began, waiting(responded(1, 'not-accepted'), context.nowMs + 7000)),
       { ...base(1), status: 'deferred', reason: 'rate-limited', retryAfterMs: 7000 },
     ],
     [
       'pending and due',
-      after(named({ sendBeforeAtMs: null }), began, waiting(notSent(1), context.nowMs)),
+      after(newEntry({ sendBeforeAtMs: null }), began, waiting(notSent(1), context.nowMs)),
       { ...base(1), status: 'deferred', reason: 'not-yet-tried' },
     ],
-    ['sending', after(named(), began), { ...base(1), status: 'unknown', delivery: 'continues', reason: 'in-flight' }],
+    [
+      'sending',
+      after(newEntry(), began),
+      { ...base(1), status: 'unknown', delivery: 'continues', reason: 'in-flight' },
+    ],
     [
       'sending and waiting',
-      after(named(), began, waiting(replied(1, 'busy'), context.nowMs + 1)),
+      after(newEntry(), began, waiting(responded(1, 'busy'), context.nowMs + 1)),
       { ...base(1), status: 'unknown', delivery: 'continues', reason: 'busy', retryAfterMs: 1 },
     ],
     [
       'unknown',
-      after(named(), began, ended),
+      after(newEntry(), began, ended),
       { ...base(1), status: 'unknown', delivery: 'ended', reason: 'window-over' },
     ],
     [
       'unknown with a mismatched receipt',
-      after(named(), began, replied(1, 'receipt-differs')),
+      after(newEntry(), began, responded(1, 'receipt-differs')),
       {
         ...base(1),
         status: 'unknown',
@@ -79,7 +83,7 @@ describe('outcomes', () => {
     ],
     [
       'accepted and needs customer action',
-      after(named(), began, replied(1, 'accepted')),
+      after(newEntry(), began, responded(1, 'accepted')),
       {
         ...base(1),
         status: 'accepted',
@@ -91,23 +95,23 @@ describe('outcomes', () => {
     ],
     [
       'accepted and processing',
-      after(named(), began, replied(1, { kind: 'accepted', progress: 'processing', receipt: receipt() })),
+      after(newEntry(), began, responded(1, { kind: 'accepted', progress: 'processing', receipt: receipt() })),
       { ...base(1), status: 'accepted', progress: 'processing', receipt: receipt(), hint: expect.any(String) },
     ],
     [
       'succeeded',
-      after(named(), began, replied(1, 'succeeded')),
+      after(newEntry(), began, responded(1, 'succeeded')),
       { ...base(1), status: 'succeeded', receipt: receipt() },
     ],
     [
       'rejected',
-      after(named(), began, replied(1, 'refused')),
+      after(newEntry(), began, responded(1, 'refused')),
       { ...base(1), status: 'rejected', rejection: rejection() },
     ],
-    ['canceled by the caller', after(named(), canceled()), { ...base(0), status: 'canceled', by: 'caller' }],
+    ['canceled by the caller', after(newEntry(), canceled()), { ...base(0), status: 'canceled', by: 'caller' }],
     [
       'canceled by its send deadline',
-      after(named(), canceled('send-before')),
+      after(newEntry(), canceled('send-before')),
       { ...base(0), status: 'canceled', by: 'send-before' },
     ],
   ])('reports an entry that is %s', (_, entry, expected) => {
@@ -117,21 +121,21 @@ describe('outcomes', () => {
   test.each<[string, JournalEntry, object]>([
     [
       'rejected',
-      after(named(), began, began, replied(2, 'refused behind the key'), replied(1, 'succeeded')),
+      after(newEntry(), began, began, responded(2, 'refused behind the key'), responded(1, 'succeeded')),
       { state: 'rejected', rejection: rejection({ behindKey: true }) },
     ],
     [
       'succeeded',
       after(
-        named(),
+        newEntry(),
         began,
         began,
-        replied(2, 'succeeded'),
-        replied(1, { kind: 'succeeded', receipt: receipt('ch_2') }),
+        responded(2, 'succeeded'),
+        responded(1, { kind: 'succeeded', receipt: receipt('ch_2') }),
       ),
       { state: 'succeeded', receipt: receipt('ch_1') },
     ],
-    ['canceled', after(named(), began, notSent(1), canceled(), replied(1, 'succeeded')), { state: 'canceled' }],
+    ['canceled', after(newEntry(), began, notSent(1), canceled(), responded(1, 'succeeded')), { state: 'canceled' }],
   ])('reports a contradicted %s entry as unknown, with both results', (_, entry, settled) => {
     expect(outcome(entry)).toMatchObject({
       status: 'unknown',
@@ -143,18 +147,18 @@ describe('outcomes', () => {
   })
 
   test('reports markedReplay from the response and from the journal', () => {
-    const event = { ...replied(1, 'succeeded'), facts: { status: 200, markedReplay: true } } as EntryEvent
+    const event = { ...responded(1, 'succeeded'), facts: { status: 200, markedReplay: true } } as EntryEvent
     for (const source of ['receiver', 'journal'] as const)
-      expect(outcome(after(named(), began, event), { source })).toMatchObject({ markedReplay: true, source })
-    expect(outcome(after(named(), began, replied(1, 'succeeded')))).not.toHaveProperty('markedReplay')
+      expect(outcome(after(newEntry(), began, event), { source })).toMatchObject({ markedReplay: true, source })
+    expect(outcome(after(newEntry(), began, responded(1, 'succeeded')))).not.toHaveProperty('markedReplay')
   })
 
   test('reports durable: false for a non-durable journal', () => {
-    expect(outcome(named(), { durable: false }).durable).toBe(false)
+    expect(outcome(newEntry(), { durable: false }).durable).toBe(false)
   })
 
   test('a queued outcome has only the common fields', () => {
-    expect(toQueuedOutcome(named(), { ...context, source: 'journal' })).toEqual({
+    expect(toQueuedOutcome(newEntry(), { ...context, source: 'journal' })).toEqual({
       ...base(0),
       source: 'journal',
       status: 'queued',
@@ -164,25 +168,25 @@ describe('outcomes', () => {
 
 const SECRET = 'sk_live_4242'
 const secretReply = { id: SECRET, reply: { id: SECRET, card: SECRET } }
-const secretEntry = (classification: Parameters<typeof replied>[1]): JournalEntry =>
+const secretEntry = (classification: Parameters<typeof responded>[1]): JournalEntry =>
   after(
-    named({
+    newEntry({
       request: { ...draft().request, body: SECRET, headers: { 'x-version': SECRET } },
       fingerprint: { amount: SECRET },
     }),
     began,
-    replied(1, classification),
+    responded(1, classification),
   )
 
 describe('unwrap', () => {
   test('returns the receipt of a success', () => {
-    expect(unwrap(outcome(after(named(), began, replied(1, 'succeeded'))))).toEqual(receipt())
+    expect(unwrap(outcome(after(newEntry(), began, responded(1, 'succeeded'))))).toEqual(receipt())
   })
 
   const others: [string, Outcome][] = [
-    ['deferred', outcome(named())],
-    ['unknown', outcome(after(named(), began), { hint: 'Look at the headers.' })],
-    ['unknown', outcome(after(named(), began, ended))],
+    ['deferred', outcome(newEntry())],
+    ['unknown', outcome(after(newEntry(), began), { hint: 'Look at the headers.' })],
+    ['unknown', outcome(after(newEntry(), began, ended))],
     ['accepted', outcome(secretEntry({ kind: 'accepted', progress: 'processing', receipt: secretReply }))],
     [
       'rejected',
@@ -196,12 +200,12 @@ describe('unwrap', () => {
       outcome(
         after(
           secretEntry({ kind: 'refused', rejection: rejection({ message: SECRET }) }),
-          replied(1, { kind: 'succeeded', receipt: secretReply }),
+          responded(1, { kind: 'succeeded', receipt: secretReply }),
         ),
       ),
     ],
-    ['canceled', outcome(after(named(), canceled()))],
-    ['queued', toQueuedOutcome(named(), context) as never],
+    ['canceled', outcome(after(newEntry(), canceled()))],
+    ['queued', toQueuedOutcome(newEntry(), context) as never],
   ]
 
   const meanings: Record<string, string> = {
@@ -225,9 +229,9 @@ describe('unwrap', () => {
   test('puts the reason into the error message', () => {
     const messageOf = (of: Outcome): string => (thrownBy(() => unwrap(of)) as Error).message
     expect(
-      messageOf(outcome(after(named(), { kind: 'held', reason: 'no-credentials', nextAttemptAtMs: 0 }))),
+      messageOf(outcome(after(newEntry(), { kind: 'held', reason: 'no-credentials', nextAttemptAtMs: 0 }))),
     ).toContain('Reason: no-credentials.')
-    expect(messageOf(outcome(after(named(), began, replied(1, 'refused'))))).toMatch(/Reason: \w+ \(\d+\)\./)
+    expect(messageOf(outcome(after(newEntry(), began, responded(1, 'refused'))))).toMatch(/Reason: \w+ \(\d+\)\./)
   })
 
   test('puts the hint into the error message', () => {

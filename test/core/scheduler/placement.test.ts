@@ -2,14 +2,14 @@ import { expect, test } from 'vitest'
 import type { DeliveryResult } from '../../../src/core/delivery/waiters.ts'
 import { decidePlacement } from '../../../src/core/scheduler/pass/placement.ts'
 import type { Placement, TurnFacts } from '../../../src/core/scheduler/pass/placement.ts'
-import { after, began, named, replied } from '../model/fixtures.ts'
+import { after, began, newEntry, responded } from '../model/fixtures.ts'
 
-const failedOnce = after(named(), began, replied(1, 'unclear'))
-const failedTwice = after(failedOnce, began, replied(2, 'unclear'))
+const failedOnce = after(newEntry(), began, responded(1, 'unclear'))
+const failedTwice = after(failedOnce, began, responded(2, 'unclear'))
 const unsent = { hasSent: false, retryAtMs: undefined }
 const blocked = { ...unsent, isBlocked: true }
-const leased = { ...blocked, entry: after(named(), began) }
-const pending = { entry: named() }
+const leased = { ...blocked, entry: after(newEntry(), began) }
+const pending = { entry: newEntry() }
 
 const FAILED: DeliveryResult = {
   entry: failedOnce,
@@ -51,7 +51,7 @@ test.each<[string, Partial<DeliveryResult>, Partial<TurnFacts>, canRetry: boolea
   ['a pending charge without attempts left', pending, { sent: 3 }, false, false],
   ['a pending charge that was not sent', { ...pending, ...blocked }, {}, true, false],
   ['a charge that may have arrived', {}, {}, true, false],
-  ['usage', { entry: named({ kind: 'usage' }) }, {}, true, false],
+  ['usage', { entry: newEntry({ kind: 'usage' }) }, {}, true, false],
 ])('at a rate limit, %s stays in the pass', (_, result, facts, canRetry, isExpiringCharge) => {
   const placement = decidePlacement({ ...FAILED, ...result }, { ...FACTS, ...facts, isLimited: true })
   expect(placement).toEqual({ kind: 'limited', canRetry, isExpiringCharge })

@@ -542,6 +542,22 @@ test('waitUntil gets a run that outlasts its call', async () => {
   expect(shop.handled).toHaveLength(1)
 })
 
+test("a background call's waitUntil covers its handler, but not those of later calls", async () => {
+  const kept: Promise<unknown>[] = []
+  const { billing, shop } = setUpShop({ client: { waitUntil: (work) => kept.push(work) } })
+  shop.work = ({ operationId }) => sleep(operationId === 'later' ? 50_000 : 10_000)
+
+  await settled(billing.recordUsage(usage, { operationId: 'earlier', background: true }))
+  await advanceTime(1000)
+  kept.length = 0
+  await settled(billing.recordUsage(usage, { operationId: 'own', background: true }))
+  const ownWork = Promise.all(kept.splice(0))
+  await advanceTime(1000)
+  await settled(billing.recordUsage(usage, { operationId: 'later', background: true }))
+
+  await settled(ownWork.then(() => expect(shop.handled).toEqual(['earlier succeeded', 'own succeeded'])))
+})
+
 describe('a handler that fails', () => {
   test('is logged, retried with backoff, and at once after a restart', async () => {
     const { billing, anotherClient, shop, fakeApi } = setUpShop()

@@ -204,7 +204,8 @@ describe('in virtual time', () => {
         Promise.resolve(Response.json({ refund: { id: 'r_1', status: 'COMPLETED' } })),
       )
       const api = squareApi({ baseUrl: 'https://square.test' })
-      const sdk = journaledFetch({ api, scope: 'shop', credentials: {}, journal: memoryJournal(), fetch: spy })
+      const options = { api, scope: 'shop', credentials: {}, storedKeys: true }
+      const sdk = journaledFetch({ ...options, journal: memoryJournal(), fetch: spy })
       const body = JSON.stringify({ idempotency_key: key, payment_id: 'p_1' })
       const init = { method: 'POST', headers: { 'content-type': 'application/json' }, body }
 

@@ -13,7 +13,7 @@ import { judgeEvidence } from '../../../src/core/model/decisions/judgement.ts'
 import { MINUTE_MS } from '../../../src/core/util/time.ts'
 import { advance } from '../../../src/core/model/entry/transitions.ts'
 import type { Classification } from '../../../src/core/model/response/classification.ts'
-import { named, NAMED_AT_MS, replied } from '../../core/model/fixtures.ts'
+import { newEntry, NAMED_AT_MS, responded } from '../../core/model/fixtures.ts'
 import type { Payment, Server } from './servers.ts'
 
 /** Longer than a lease or a request. All other steps of a history take a millisecond each. */
@@ -42,7 +42,7 @@ export interface State {
 }
 
 export function createState(server: Server): State {
-  const entry = named(server.isHosted ? { fingerprint: { [TRY_FIELD]: '1', [SESSION_FIELD]: '1' } } : {})
+  const entry = newEntry(server.isHosted ? { fingerprint: { [TRY_FIELD]: '1', [SESSION_FIELD]: '1' } } : {})
   return { server, nowMs: NAMED_AT_MS, entry, payments: [], requests: [], webhooks: [], lookUp: 'unused', handled: [] }
 }
 
@@ -76,7 +76,7 @@ export function storeEvent(state: State, event: EntryEvent): State {
 }
 
 export function storeResponse(state: State, attempt: number, classification: Classification): State {
-  return storeEvent(state, { ...replied(attempt, classification), freesKey: !state.server.keepsRejections })
+  return storeEvent(state, { ...responded(attempt, classification), freesKey: !state.server.keepsRejections })
 }
 
 /** Returns the state itself if the evidence is refused or ignored. */

@@ -48,6 +48,8 @@ export interface Setting {
   readonly limitStatus?: 503
   /** The `Retry-After` of that 429. */
   readonly retryAfterSeconds?: number
+  /** How often a `timer` or `cron` runner calls `resume()`. The default is ten minutes. */
+  readonly runEveryMs?: number
   readonly cut?: { readonly by: (typeof CUTS)[number]; readonly limit: number }
 }
 

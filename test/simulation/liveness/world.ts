@@ -11,7 +11,7 @@ import type { FakeApi } from 'billonce/testing'
 import { seeded } from '../../support/seeded.ts'
 import { describe } from '../plan.ts'
 import { START_MS, Timeline } from '../timeline.ts'
-import { getMaxDelayMs, looksLikeDeadNetwork, RUN_EVERY_MS } from './invariants.ts'
+import { getMaxDelayMs, getRunEveryMs, looksLikeDeadNetwork } from './invariants.ts'
 import { DAY_MS, HEALTHY, MINUTE_MS } from './plan.ts'
 import type { Conditions, FlowStep, Plan, WriteStep } from './plan.ts'
 import { Process } from './process.ts'
@@ -197,7 +197,7 @@ export class World {
   }
 
   #scheduleRun(): void {
-    this.#stopTimer = this.line.after(RUN_EVERY_MS, () => {
+    this.#stopTimer = this.line.after(getRunEveryMs(this.plan), () => {
       this.#scheduleRun()
       void this.#run()
     })
@@ -215,7 +215,8 @@ export class World {
     const abort = new AbortController()
     if (cut?.by === 'signal') this.line.after(cut.limit, () => abort.abort())
     // A host does not let a cron run overlap the next one.
-    if (!worker) this.line.after(cut?.by === 'kill-after-ms' ? cut.limit : RUN_EVERY_MS - 1, () => process.kill())
+    if (!worker)
+      this.line.after(cut?.by === 'kill-after-ms' ? cut.limit : getRunEveryMs(this.plan) - 1, () => process.kill())
     const timeLimitMs = cut?.by === 'time-limit' ? cut.limit : undefined
     try {
       await process.billing.resume({ timeLimitMs, signal: cut?.by === 'signal' ? abort.signal : undefined })

@@ -149,8 +149,8 @@ export class Sender {
       if (lane === 'wait') return Math.min(firstWaitMs, retryWaitMs)
       this.#lastLane = lane
 
-      // In a backoff or after a timeout, only one route or customer may be broken. So send a write of another kind or
-      // customer next. Take the newest, because older writes may share the fault of those that have failed.
+      // In a backoff or after a timeout, only one route, meter or customer may be broken. So send a write of another
+      // one next. Take the newest, because older writes may share the fault of those that have failed.
       const isAvoidingSuspects =
         lane === 'first' &&
         (this.#stops.isAvoidingSuspects || throttle.isSerial('first') || first.failure === 'timeout')

@@ -12,7 +12,7 @@ import type { FaultDomain } from '../outage.ts'
 const MIN_PAUSE_MS = 25_000
 const PAUSE_JITTER_MS = 10_000
 
-/** How many of the latest stops and failed first attempts make their kind and their customer a suspect. */
+/** How many of the latest stops and failed first attempts make their kind, meter and customer a suspect. */
 const MAX_SUSPECTS = 8
 
 export function drawPauseMs({ random }: Runtime): number {
@@ -24,6 +24,8 @@ export interface SharedPause {
   getWaitMs(): number
   /** Called when a background attempt begins. */
   recordAttempt(): void
+  /** Set by the client, and called if its wait ends sooner than `getWaitMs` has said. */
+  onEnded?: () => void
 }
 
 export class StopStreak {
@@ -62,12 +64,18 @@ export class StopStreak {
   }
 
   /**
-   * How much a write resembles those that have failed: 0 for another kind, 1 for another customer, and otherwise 2. If
-   * only one route or customer is broken, the test after a pause must not be spent on it again.
+   * How much a write resembles those that have failed: 0 for another kind, and more if it shares their meter or customer.
+   * If only one of these is broken, the test after a pause must not be spent on it again. The customer weighs more than
+   * the meter, or the tests would go to the other meters of a customer who always fails.
    */
-  readonly getSuspicion = ({ kind, customer }: FaultDomain): number =>
-    Number(this.#suspects.some((one) => one.kind === kind)) +
-    Number(this.#suspects.some((one) => one.kind === kind && one.customer === customer))
+  readonly getSuspicion = ({ kind, subject, customer }: FaultDomain): number => {
+    const ofKind = this.#suspects.filter((one) => one.kind === kind)
+    if (ofKind.length === 0) return 0
+
+    const sharesMeter = ofKind.some((one) => one.subject === subject)
+    const sharesCustomer = ofKind.some((one) => one.customer === customer)
+    return 1 + Number(sharesMeter) + 2 * Number(sharesCustomer)
+  }
 
   recordAttempt(): void {
     this.#shared?.recordAttempt()

@@ -1,0 +1,23 @@
+/**
+ * What feature modules and add-ons may use of the delivery, the scheduler and the handlers. They import nothing else
+ * from those folders, so everything that is not listed here can change without affecting them.
+ */
+export { waitForJournal } from './client/call-runner.ts'
+export { applyResponse } from './delivery/attempt-response.ts'
+export { wasAskedToWait } from './delivery/failure-kinds.ts'
+export { findEntry, buildOutcome, isRevisionRef, readOperationOutcome } from './delivery/find-outcome.ts'
+export type { OperationRef } from './delivery/find-outcome.ts'
+export { runReconcile, applyEvidence, describeRefusal, getEvidenceRules, recordLookUp } from './delivery/evidence.ts'
+export type { WriteContext } from './delivery/context.ts'
+export type { ReconcileProgress, ReconcileSummary } from './delivery/evidence.ts'
+export {
+  clearReplacedAlerts,
+  decideOpeningOrEmit,
+  buildEntryDraft,
+  checkUser,
+  applyKey,
+  mayBeSentElsewhere,
+  openEntry,
+} from './delivery/open-entry.ts'
+export type { OpenResult } from './delivery/open-entry.ts'
+export { hasReceipt, warnIfStopped } from './delivery/setup-warnings.ts'
