@@ -76,6 +76,25 @@ export function testLargeEntries(createPlace: CreatePlace): void {
       expect(second.next, name).toBeUndefined()
     }
   })
+
+  test('ends a page of prunable entries early too', { timeout: 120_000 }, async () => {
+    const [store] = await openTwice(createPlace)
+    const keys = Array.from({ length: 14 }, (_, index) => `key-${index + 10}`)
+    for (const key of keys)
+      await store.insert(sampleEntry({ key, operationId: key, state: 'succeeded', body: 'x'.repeat(1_000_000) }), [])
+    const { endpoint, scope } = sampleEntry()
+    const due = { bodiesAtMs: 1_800_000_000_000, entriesAtMs: {} }
+
+    // Without `listPrunable`, `prune` reads an ordinary listing.
+    const list = (after?: string) =>
+      store.listPrunable?.({ endpoint, scope }, due, 256, after) ?? store.list({ endpoint, scope }, 256, after)
+    const first = await list()
+    const second = await list(first.next)
+
+    expect(first.entries).toHaveLength(12)
+    expect([...first.entries, ...second.entries].map(({ key }) => key)).toEqual(keys)
+    expect(second.next).toBeUndefined()
+  })
 }
 
 /** Every journal but `mongoJournal` was released with this guarantee. */

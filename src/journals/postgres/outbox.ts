@@ -1,6 +1,7 @@
 /** `billonce/postgres`: the PostgreSQL journal, `enqueueIn` (a transactional outbox for billing writes), and ORM adapters. */
 import type { BillingClient, WriteOptions } from '../../core/client/api.ts'
-import { getInternals, openEntry, warnIfStopped } from '../../core/client/internals.ts'
+import { getInternals } from '../../core/client/internals.ts'
+import { openEntry, warnIfStopped } from '../../core/feature-api.ts'
 import { Journal } from '../../core/journal/journal.ts'
 import { ClientClosedError, mustBe, throwInvalid } from '../../core/errors.ts'
 import { Events } from '../../core/events.ts'

@@ -121,8 +121,8 @@ export async function listPrunable(
   const [kinds, atMs] = [Object.keys(entriesAtMs), Object.values(entriesAtMs)]
   const values = [toPlaceId(endpointScope), bodiesAtMs, kinds, atMs, ...from, limit + 1]
   const rows = await runQueries((query) => query(sql.prunable, values))
-  const { entries, unreadable } = decodeRowPage(rows, limit)
-  const last = rows.length > limit ? rows[limit - 1] : undefined
+  const { entries, unreadable, next: lastId } = decodeRowPage(rows, limit)
+  const last = rows.find(({ at }) => at === lastId)
   if (!last) return { entries, unreadable }
   const next = [last['kind'], String(last['is_lean']) === 'true', Number(last['from_ms']), String(last['at'])]
   return { entries, unreadable, next: JSON.stringify(next) }

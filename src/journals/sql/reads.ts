@@ -18,6 +18,12 @@ interface Selection {
   readonly values: SqlValue[]
 }
 
+/** The columns that `readFittingRows` needs. The parameter is the length above which an entry is left out. */
+const SIZED_COLUMNS = /* @__PURE__ */ COLUMNS.replace(
+  'entry,',
+  'CASE WHEN length(entry) <= ? THEN entry END AS entry, length(entry) AS size,',
+)
+
 export async function selectRows(database: Database, where: string, values: SqlValue[]): Promise<readonly Row[]> {
   return await database.read(`SELECT ${COLUMNS} FROM billonce_entries WHERE ${where} ORDER BY id`, values)
 }
@@ -37,11 +43,7 @@ export async function selectPage(
   order: 'ASC' | 'DESC' = 'ASC',
 ): Promise<Page> {
   const [beyond, from] = order === 'ASC' ? ['>', readRowId(after)] : ['<', readRowId(after) || Number.MAX_SAFE_INTEGER]
-  const columns = COLUMNS.replace(
-    'entry,',
-    'CASE WHEN length(entry) <= ? THEN entry END AS entry, length(entry) AS size,',
-  )
-  const query = `SELECT id, ${columns} ${sql} AND id ${beyond} ? ORDER BY id ${order} LIMIT ?`
+  const query = `SELECT id, ${SIZED_COLUMNS} ${sql} AND id ${beyond} ? ORDER BY id ${order} LIMIT ?`
   const { rows, limit } = await readFittingRows(maxRows, (count, maxLength) =>
     readWithIndex(database, query, [maxLength, ...values, from, count + 1]),
   )
@@ -96,27 +98,31 @@ export async function selectPrunable(
   database: Database,
   { endpoint, scope }: { readonly endpoint: string; readonly scope: string },
   due: Prunable,
-  limit: number,
+  maxRows: number,
   after: Cursor | undefined,
 ): Promise<Page> {
   const [fromGroup, ...from] = readPruneCursor(after)
 
   const isDue = `(is_lean = 0 AND prunable_from_ms <= ?
     OR prunable_from_ms <= (SELECT cutoff.value FROM json_each(?) cutoff WHERE cutoff.key = kind))`
-  const range = `SELECT id, ${PRUNE_GROUP} AS prune_group, prunable_from_ms, ${COLUMNS}
+  const range = `SELECT id, ${PRUNE_GROUP} AS prune_group, prunable_from_ms, ${SIZED_COLUMNS}
     FROM billonce_entries INDEXED BY billonce_prunable WHERE endpoint = ? AND scope = ? AND ${PRUNE_GROUP} = ? AND ${isDue}`
   // Two ranges, because SQLite cannot seek to a row value that ends in the row ID.
   const sql = `${range} AND prunable_from_ms = ? AND id > ?
     UNION ALL ${range} AND prunable_from_ms > ? AND prunable_from_ms <= ? ORDER BY prunable_from_ms, id LIMIT ?`
 
-  const rows: Row[] = []
-  for (const [group, untilMs] of listPruneGroups(due)) {
-    if (group < fromGroup || rows.length > limit) continue
-    const [fromMs, fromId] = group === fromGroup ? from : [EARLIEST_MS, 0]
-    const inRange = [endpoint, scope, group, Math.max(due.bodiesAtMs, EARLIEST_MS), JSON.stringify(due.entriesAtMs)]
-    const values = [...inRange, fromMs, fromId, ...inRange, fromMs, untilMs, limit + 1 - rows.length]
-    rows.push(...(await readWithIndex(database, sql, values)))
-  }
+  const cutoffs = [Math.max(due.bodiesAtMs, EARLIEST_MS), JSON.stringify(due.entriesAtMs)]
+  const { rows, limit } = await readFittingRows(maxRows, async (count, maxLength) => {
+    const found: Row[] = []
+    for (const [group, untilMs] of listPruneGroups(due)) {
+      if (group < fromGroup || found.length > count) continue
+      const [fromMs, fromId] = group === fromGroup ? from : [EARLIEST_MS, 0]
+      const inRange = [maxLength, endpoint, scope, group, ...cutoffs]
+      const values = [...inRange, fromMs, fromId, ...inRange, fromMs, untilMs, count + 1 - found.length]
+      found.push(...(await readWithIndex(database, sql, values)))
+    }
+    return found
+  })
 
   const page = decodeRows(rows.slice(0, limit), decodeRow)
   const last = rows.length > limit ? rows[limit - 1] : undefined

@@ -34,7 +34,7 @@ const NO_HARD_LINK_CODES = ['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS', 'EMLINK'
  * @param bornAtMs the creation time, which `knowsSinceMs` reports
  */
 export function createFile(Database: typeof DatabaseSync, settings: ThreadSettings, bornAtMs: number): void {
-  const { path, isNamed } = settings
+  const { path, isNamed, isTrial } = settings
   const folder = dirname(path)
   const created = makeFolder(folder)
   assertLocalFileSystem(settings)
@@ -42,12 +42,14 @@ export function createFile(Database: typeof DatabaseSync, settings: ThreadSettin
   if (!isNamed) {
     // The default folder is usually inside a Git checkout, and the journal must not be committed.
     ignoreExists(() => writeFileSync(join(folder, '.gitignore'), '*\n', { flag: 'wx', mode: 0o600 }))
-    ignoreExists(() => writeFileSync(path + TRIAL_MARK, '', { flag: 'wx', mode: 0o600 }))
   }
 
   const leftover = ['-wal', '-journal'].find((end) => statSync(path + end, { throwIfNoEntry: false })?.size)
   if (leftover !== undefined && !existsSync(path))
     throw damagedFileError(path, `it is gone, but ${path}${leftover} is there`)
+
+  // The mark comes first, so that a crash leaves no trial journal without it.
+  if (isTrial) ignoreExists(() => writeFileSync(path + TRIAL_MARK, '', { flag: 'wx', mode: 0o600 }))
 
   const draft = `${path}.${Math.random().toString(36).slice(2)}.new`
   closeSync(openSync(draft, 'wx', 0o600))

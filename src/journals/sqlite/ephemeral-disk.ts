@@ -1,4 +1,4 @@
-/** Warns about a journal on a host that lets a process write files, and discards them at the next deploy. */
+/** Recognizes a journal on a host that lets a process write files, and discards them at the next deploy. */
 import { warnOnce } from '../../core/util/warn-once.ts'
 import { loadBuiltin } from '../process-owner.ts'
 import { redactDatabaseUrl } from './location.ts'
@@ -27,6 +27,10 @@ const HOSTS: readonly Host[] = [
   { name: 'Fly.io', variables: ['FLY_MACHINE_ID'], volume: VOLUME },
   // Services and jobs: https://cloud.google.com/run/docs/container-contract
   { name: 'Cloud Run', variables: ['K_SERVICE', 'CLOUD_RUN_JOB'] },
+  // https://vercel.com/docs/environment-variables/system-environment-variables
+  { name: 'Vercel', variables: ['VERCEL_REGION'], ephemeralFolders: ['/tmp'] },
+  // https://docs.aws.amazon.com/lambda/latest/dg/configuration-envvars.html
+  { name: 'AWS Lambda', variables: ['AWS_LAMBDA_FUNCTION_NAME'], ephemeralFolders: ['/tmp'] },
 ]
 
 /** Docker, Kubernetes and the like, which are recognized by their root file system. */
@@ -38,10 +42,30 @@ const TEST_JOURNAL = /[/\\]billonce-test-\d+-\d+-\w{6}[/\\]journal\.sqlite$/
 /** Magic numbers of statfs(2): tmpfs, ramfs, overlay. */
 const EPHEMERAL_FILE_SYSTEMS = new Set([0x01_02_19_94, 0x85_84_58_f6, 0x79_4c_76_30])
 
-/** Never throws, because the journal works on these hosts until the next deploy. */
+/** The host that is certain to discard this file. A container is not, because it may be restarted and never replaced. */
+export function findDiscardingHost(path: string): Host | undefined {
+  const host = findHost()
+  // A host's CI and its emulator for laptops set its variables too.
+  if (!host || host === CONTAINER || TEST_JOURNAL.test(path) || isDevelopment()) return undefined
+  return classifyDisk(path, host) === 'ephemeral' ? host : undefined
+}
+
+/** Whether this process is a developer's, or a test. An unset `NODE_ENV` says nothing, because many servers have none. */
+export function isDevelopment(): boolean {
+  const mode = process.env['NODE_ENV']
+  if (mode === 'production') return false
+  if (mode === 'development' || mode === 'test') return true
+
+  // Vitest and Jest set NODE_ENV, but node:test does not. `node --test` sets this variable for its child processes. A
+  // test file that runs without one shows only in Node's undocumented list of loaded modules.
+  const { moduleLoadList } = process as { moduleLoadList?: readonly string[] }
+  return process.env['NODE_TEST_CONTEXT'] !== undefined || moduleLoadList?.includes('NativeModule test') === true
+}
+
+/** For the journals that may start although they are at risk, such as a file that exists already. Never throws. */
 export function warnIfEphemeral(path: string): void {
   const host = findHost()
-  if (!host || TEST_JOURNAL.test(path) || isOnVolume(path, host)) return
+  if (!host || TEST_JOURNAL.test(path) || classifyDisk(path, host) === 'volume') return
 
   const orVolume = host.volume ? `, or put the file on ${host.volume} with BILLONCE_JOURNAL or \`path\`` : ''
   warnOnce(
@@ -65,19 +89,20 @@ function findHost(): Host | undefined {
 }
 
 /** A volume is a mount of its own. The type alone does not tell, because an ephemeral root can be ext4 too. */
-function isOnVolume(path: string, { ephemeralFolders = [] }: Host): boolean {
+function classifyDisk(path: string, { ephemeralFolders = [] }: Host): 'volume' | 'ephemeral' | 'unknown' {
   const [fs, paths] = [loadBuiltin('node:fs'), loadBuiltin('node:path')]
-  if (!fs || !paths) return false
+  if (!fs || !paths) return 'unknown'
   try {
     // The file and its folder may not exist yet.
     let folder = paths.dirname(fs.existsSync(path) ? fs.realpathSync(path) : path)
     while (!fs.existsSync(folder) && folder !== paths.dirname(folder)) folder = paths.dirname(folder)
-    if (isOnEphemeralFileSystem(folder)) return false
+    if (isOnEphemeralFileSystem(folder)) return 'ephemeral'
 
     const { dev } = fs.statSync(folder)
-    return ['/', ...ephemeralFolders].every((other) => fs.statSync(other, { throwIfNoEntry: false })?.dev !== dev)
+    const isOnSameDevice = (other: string): boolean => fs.statSync(other, { throwIfNoEntry: false })?.dev === dev
+    return ['/', ...ephemeralFolders].some(isOnSameDevice) ? 'ephemeral' : 'volume'
   } catch {
-    return false
+    return 'unknown'
   }
 }
 

@@ -34,6 +34,17 @@ export function unconfirmedBackupError(path: string): ThreadError {
   )
 }
 
+/** @param isSaved whether the WAL's commits could still be copied into the main file */
+export function deletedWalError(path: string, isSaved: boolean): ThreadError {
+  const next = isSaved
+    ? 'Its entries were saved. Stop every process that uses the journal, and start them again.'
+    : 'The latest entries may be lost. Stop every process that uses the journal, and follow "A lost or restored journal" in billonce/docs/production/runbooks.md.'
+  return threadError(
+    'unavailable',
+    `The file ${path}-wal is part of the journal, and was deleted while it was in use. ${next}`,
+  )
+}
+
 export function isBusy(error: unknown): boolean {
   const { errcode } = error as ThreadError
   // SQLite returns SQLITE_PROTOCOL when many processes race for the WAL.

@@ -1,5 +1,15 @@
-/** Read-only checks of the journal file and its folder: permissions, file system type and truncation. */
-import { closeSync, existsSync, fstatSync, lstatSync, openSync, readSync, statfsSync, statSync } from 'node:fs'
+/** Read-only checks of the journal file and its folder: permissions, mounts, file system type and truncation. */
+import {
+  closeSync,
+  existsSync,
+  fstatSync,
+  lstatSync,
+  openSync,
+  readFileSync,
+  readSync,
+  statfsSync,
+  statSync,
+} from 'node:fs'
 import type { Stats } from 'node:fs'
 import { dirname } from 'node:path'
 import { damagedFileError, isNotFoundError, threadError } from './errors.ts'
@@ -39,6 +49,39 @@ export function assertLocalFileSystem({ path, allowNetworkFileSystem }: ThreadSe
     'unavailable',
     `The journal ${path} is on a network or user-space file system (type 0x${type.toString(16)}), such as a Windows drive in WSL or a folder shared with Docker. SQLite cannot protect it there from other machines. Set BILLONCE_JOURNAL, or the path of sqliteJournal(), to a file on a local disk: in WSL under your Linux home folder, and in Docker on a named volume. If only this machine ever opens the file, and its folder is not writable by every user, you can instead pass journal: sqliteJournal({ allowNetworkFileSystem: true }).`,
   )
+}
+
+/**
+ * Rejects a file that is mounted without its folder. SQLite would put the WAL, which has the latest commits, on the
+ * container's own disk. Comparing the devices of file and folder cannot tell: they are equal for a bind mount within one
+ * disk, and can differ for an ordinary file on overlayfs.
+ *
+ * @param file the path with symlinks resolved
+ */
+export function assertNotMountedAlone(path: string, file: string): void {
+  const mountPoints = listMountPoints()
+  if (!mountPoints.includes(file) || mountPoints.includes(`${file}-wal`)) return
+
+  throw threadError(
+    'unavailable',
+    `The journal ${path} is mounted without its folder. SQLite keeps the latest entries in a -wal file beside it, which would be lost with the container. Move the journal into a folder of its own on the host, and mount that folder. If this container has a file ${file}-wal, first copy it into that folder too.`,
+  )
+}
+
+/** The fifth field of each line is a mount point, with octal escapes for white space. */
+function listMountPoints(): readonly string[] {
+  if (process.platform !== 'linux') return []
+  try {
+    return readFileSync('/proc/self/mountinfo', 'utf8')
+      .split('\n')
+      .map((line) => line.split(' ')[4] ?? '')
+      .map((field) =>
+        field.replaceAll(/\\([0-7]{3})/g, (_, code: string) => String.fromCodePoint(Number.parseInt(code, 8))),
+      )
+  } catch {
+    // /proc is not mounted, or a sandbox forbids it.
+    return []
+  }
 }
 
 /**

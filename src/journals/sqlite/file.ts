@@ -1,21 +1,29 @@
 /**
  * The worker's connection to the SQLite file. Validates the file on open, caches prepared statements, and stops writing
- * if the file is removed or replaced.
+ * if the file is removed or replaced. Reconnects if the process has lost its locks on the file.
  */
 import { existsSync, realpathSync, statSync } from 'node:fs'
 import type { DatabaseSync, SQLInputValue, StatementSync } from 'node:sqlite'
 import {
   assertLocalFileSystem,
+  assertNotMountedAlone,
   assertNotTruncated,
   assertSafePermissions,
   identifyFile,
   isWalUsable,
 } from './file-checks.ts'
 import { createFile, syncFile } from './create-file.ts'
-import { damagedFileError, newerFormatError, threadError, unconfirmedBackupError } from './errors.ts'
+import { damagedFileError, deletedWalError, newerFormatError, threadError, unconfirmedBackupError } from './errors.ts'
 import type { ThreadError } from './errors.ts'
 import type { ThreadSettings } from './protocol.ts'
 import { APPLICATION_ID, BACKUP_FORMAT, FILE_FORMAT, SCHEMA_OBJECTS } from './schema.ts'
+import { assertNoDeletedIndex, WalWatch } from './wal-watch.ts'
+
+/**
+ * A copy closes the journal's files one after another, and can release a lock again during a reconnect. So reconnect
+ * several times, but not forever: while another thread keeps the file open, SQLite believes that it still has the locks.
+ */
+const MAX_RECONNECTS = 5
 
 export type SqliteRow = Record<string, unknown>
 
@@ -26,6 +34,7 @@ interface OpenFile {
   /** The path with symlinks resolved. SQLite keeps the -wal and -shm files next to it. */
   readonly file: string
   readonly identity: string
+  readonly watch: WalWatch
   readonly bornAtMs: number
 }
 
@@ -33,6 +42,10 @@ export class JournalFile {
   readonly #settings: ThreadSettings
   readonly #statements = new Map<string, StatementSync>()
   #opened: OpenFile | undefined
+  /** The file that was opened first. A reconnect must neither open another one nor create an empty one. */
+  #identity: string | undefined
+  /** Stays 0 on a system that does not show locks. */
+  #reconnectsLeft = 0
   /** Once set, every further use of the file throws this error. */
   #fatalError: ThreadError | undefined
   /** Whether commits wait for fsync. They always do, except for receipts with `settle: 'lazy'`. */
@@ -99,15 +112,45 @@ export class JournalFile {
    * Throws if the file was removed or replaced. An open connection would still accept writes, but they would be lost.
    */
   assertInPlace(): void {
-    const { path } = this.#settings
     // Open the file before checking its inode, because the first open creates it.
-    const { identity } = this.#open()
-    if (identifyFile(path) === identity) return
-    this.#fatalError = threadError(
+    this.#open()
+    this.#assertSameFile()
+  }
+
+  /** Call it after a commit, and acknowledge the commit only if it does not throw. */
+  assertWalInPlace(): void {
+    if (this.#open().watch.wal === 'same' || this.#isMoved()) return
+    throw threadError(
       'unavailable',
-      `The journal ${path} was removed or replaced while it was in use. The writes of this process are in the removed file. Put that file back with its -wal file, and start again.`,
+      `The -wal file of the journal ${this.#settings.path} was deleted during a write, which may not be stored. Call again.`,
     )
-    throw this.#fatalError
+  }
+
+  /**
+   * Drops the connections if they have lost their locks or their WAL, as wal-watch.ts explains. The next use of the file
+   * reconnects, which takes the locks again. Call it between transactions.
+   */
+  disconnectIfStale(): void {
+    const opened = this.#opened
+    if (opened === undefined) return
+    const { locks, wal } = opened.watch
+    if (locks !== 'unknown') this.#reconnectsLeft = MAX_RECONNECTS
+
+    const needsLocks = locks !== 'held' && this.#reconnectsLeft > 0
+    // A file that was moved has taken its WAL along, and `assertInPlace` reports that.
+    if ((!needsLocks && wal === 'same') || this.#isMoved()) return
+    if (needsLocks) this.#reconnectsLeft -= 1
+
+    // SQLite checkpoints a WAL before it deletes it, but a person or a cleanup job does not. Our descriptor still reaches
+    // those commits. If there is a new WAL, they might overwrite newer pages.
+    const isSaved = wal === 'deleted' && this.#tryCheckpoint()
+    // While we hold the locks, SQLite cannot have deleted the WAL.
+    if (locks === 'held') this.#fatalError ??= deletedWalError(this.#settings.path, isSaved)
+
+    this.#opened = undefined
+    this.#statements.clear()
+    this.#isFlushing = true
+    closeWithoutCheckpoint(opened)
   }
 
   /** Throws if a newer billonce has migrated the file since we opened it, because our writes could corrupt it. */
@@ -143,13 +186,8 @@ export class JournalFile {
    * @throws if another process holds the write lock
    */
   checkpoint(): boolean {
-    this.statement('BEGIN IMMEDIATE').run()
-    try {
-      const row = this.#open().checkpointer.prepare('PRAGMA wal_checkpoint(PASSIVE)').get()
-      return row?.['busy'] === 0 && row['log'] === row['checkpointed']
-    } finally {
-      this.rollBack()
-    }
+    this.disconnectIfStale()
+    return this.#checkpoint()
   }
 
   /**
@@ -161,8 +199,8 @@ export class JournalFile {
    * @throws if another process holds the write lock
    */
   clearWal(): boolean {
-    const { db } = this.#open()
     if (!this.checkpoint()) return false
+    const { db } = this.#open()
     db.exec('PRAGMA journal_size_limit = 0')
     try {
       this.begin(true)
@@ -175,21 +213,78 @@ export class JournalFile {
   }
 
   close(): void {
+    this.disconnectIfStale()
+    this.#opened?.watch.close()
     this.#opened?.checkpointer.close()
     this.#opened?.db.close()
+  }
+
+  #checkpoint(): boolean {
+    this.statement('BEGIN IMMEDIATE').run()
+    try {
+      const row = this.#open().checkpointer.prepare('PRAGMA wal_checkpoint(PASSIVE)').get()
+      return row?.['busy'] === 0 && row['log'] === row['checkpointed']
+    } finally {
+      this.rollBack()
+    }
+  }
+
+  #tryCheckpoint(): boolean {
+    try {
+      return this.#checkpoint()
+    } catch {
+      return false
+    }
+  }
+
+  #isMoved(): boolean {
+    return this.#identity !== undefined && identifyFile(this.#settings.path) !== this.#identity
+  }
+
+  #assertSameFile(): void {
+    if (!this.#isMoved()) return
+    this.#fatalError = threadError(
+      'unavailable',
+      `The journal ${this.#settings.path} was removed or replaced while it was in use. The writes of this process are in the removed file. Put that file back with its -wal file, and start again.`,
+    )
+    throw this.#fatalError
   }
 
   /** Opens the file on first use. A file that fails validation is left unchanged. */
   #open(): OpenFile {
     if (this.#fatalError !== undefined) throw this.#fatalError
+    if (this.#opened !== undefined) return this.#opened
 
+    this.#assertSameFile()
     try {
-      this.#opened ??= openFile(this.#settings, this.applicationNowMs)
+      this.#opened = openFile(this.#settings, this.applicationNowMs)
+      this.#identity = this.#opened.identity
       return this.#opened
     } catch (error) {
-      throw Object.assign(error as Error, { isOpenFailure: true })
+      // An open failure promises that the call has stored nothing, which a failed reconnect cannot.
+      throw Object.assign(error as Error, { isOpenFailure: this.#identity === undefined })
     }
   }
+}
+
+/**
+ * The last connection to close would checkpoint its outdated WAL, and delete the current one, which may have the commits
+ * of a process that was killed. A read-only connection does neither, so let one be the last.
+ */
+function closeWithoutCheckpoint({ db, checkpointer, file, watch }: OpenFile): void {
+  const { DatabaseSync } = process.getBuiltinModule('node:sqlite')
+  let last: DatabaseSync | undefined
+  try {
+    last = new DatabaseSync(file, { readOnly: true })
+    readPragma(last, 'user_version')
+  } catch {
+    // The read only has to open the WAL, which it does before it can find the file busy or damaged.
+  }
+
+  watch.close()
+  checkpointer.close()
+  db.close()
+  last?.close()
 }
 
 function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
@@ -208,10 +303,12 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   const identity = identifyFile(path)
   const stats = statSync(path)
   if (stats.isDirectory()) throw threadError('unavailable', `The journal ${path} is a folder. Pass a file path.`)
+  assertNotMountedAlone(path, file)
   // We create files atomically, so an empty one means data loss from a power failure or a full disk.
   if (stats.size === 0) throw damagedFileError(path, 'the file is empty')
   assertSafePermissions(settings, file)
   assertWalUsable(path, file)
+  assertNoDeletedIndex(path, file)
 
   // Validate on a read-only connection. Closing a writable one would checkpoint the WAL into a file that may be
   // damaged.
@@ -225,10 +322,12 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
     configure(db, path)
     checkpointer = new sqlite.DatabaseSync(file)
     configure(checkpointer, path)
+    // A backup was not in WAL mode until now, and gets its WAL at the first read.
+    readPragma(db, 'user_version')
 
     if (identifyFile(path) !== identity)
       throw threadError('unavailable', `The journal ${path} was replaced while it was being opened. Call again.`)
-    return { db, checkpointer, file, identity, bornAtMs }
+    return { db, checkpointer, file, identity, watch: new WalWatch(file), bornAtMs }
   } catch (error) {
     checkpointer?.close()
     db?.close()

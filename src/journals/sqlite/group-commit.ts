@@ -23,7 +23,7 @@ const CHECKPOINT = { writes: 128, commits: 16, maxWrites: 1024 }
 const LARGE_WAL_BYTES = 4 * 2 ** 20
 /**
  * A quiet process checkpoints after this delay. Otherwise its entries could stay in the WAL for days, and be lost if
- * only the main file is mounted or copied after a kill. Keep it long: a checkpoint costs three fsyncs, and can damage a
+ * only the main file is copied after a kill. Keep it long: a checkpoint costs three fsyncs, and can damage a
  * backup of the folder that has copied the main file, but not yet the WAL.
  */
 const CHECKPOINT_DELAY_MS = 60_000
@@ -111,6 +111,8 @@ export class GroupCommit {
   /** @returns whether a transaction is open now */
   #begin(first: readonly QueuedWrite[], isFlushed: boolean): boolean {
     try {
+      this.#file.disconnectIfStale()
+
       // Check that the file was not removed or replaced, because a request may be sent once a write is stored. Skip the
       // check if every write stores a final state, since no request follows those.
       const isSettling = first.every(({ task }) => task.task === 'replace' && !isOpenState(task.row[3]))
@@ -152,6 +154,7 @@ export class GroupCommit {
 
       isWritten = true
       this.#file.statement('COMMIT').run()
+      this.#file.assertWalInPlace()
       return results
     } catch (error) {
       this.#file.rollBack()

@@ -14,6 +14,7 @@ import { getProcessOwner, isProcessGone } from '../process-owner.ts'
 import { decodeRows, readRowId } from '../rows.ts'
 import { getPrunableFromMs } from '../../core/journal/store.ts'
 import type { JournalStore, OpenCount, Page, SqlFilter } from '../../core/journal/store.ts'
+import { hasTrialMark } from './default-file.ts'
 import { ThreadClient } from './thread-client.ts'
 import { readLocation } from './location.ts'
 import type { Change, Conditions, RawPage, StoredRow, ThreadSettings } from './protocol.ts'
@@ -22,9 +23,10 @@ export interface SqliteJournalOptions {
   /**
    * The path of the database file. The `-wal` and `-shm` files next to it are part of the journal. `~` is your home
    * folder. In a container, use a persistent volume. A relative path is resolved when the journal is created. Like the
-   * default file, it is only for trying things out, unless its file exists already.
+   * default file, it is only for trying things out, unless it names a file that was created with an absolute path.
    * @default `BILLONCE_JOURNAL` from the environment. Without that, `.billonce/journal.sqlite`, which is only for trying
-   *   things out: with a real API, or with `NODE_ENV=production`, a client's calls throw
+   *   things out: a client's calls throw with a real API, or with `NODE_ENV=production`. An API on loopback counts as
+   *   real, unless `NODE_ENV` is `development` or `test`, or node:test is running
    */
   readonly path?: string | undefined
   /**
@@ -54,8 +56,8 @@ export interface SqliteJournalOptions {
  * Creates a journal in an SQLite file. The first call on it creates the file, its folder (accessible only to the owner)
  * and a worker thread. Journals with the same settings share a thread, so a journal per client is cheap.
  *
- * **In a container, mount the file's folder on a persistent volume.** Copy the file only with `billonce backup`:
- * reading it in your application's process releases SQLite's locks, which can corrupt it.
+ * **In a container, mount the file's folder on a persistent volume.** A file that is mounted without its folder is
+ * rejected. Copy the file with `billonce backup`, because any other copy of an open journal can be incomplete.
  *
  * A write resolves once it is synced to disk (WAL with `synchronous=FULL`). Concurrent writes share one fsync, which
  * does not block the event loop. An idle journal does not keep the process alive.
@@ -65,8 +67,8 @@ export interface SqliteJournalOptions {
  * sent with your credentials; group write access is allowed. Another user's file is only opened if you give its path. A
  * copy made by `billonce backup` is rejected until you run `billonce confirm-backup`.
  *
- * On Render, Heroku, Railway, Fly.io and Cloud Run, the first call logs a warning unless the file is on a persistent
- * volume, because a deploy discards it.
+ * On Render, Heroku, Railway, Fly.io, Cloud Run, Vercel and AWS Lambda, a deploy discards a file that is not on a
+ * persistent volume. A client's calls throw instead of creating such a file, and log a warning if it exists already.
  *
  * To share a file between two users, give the folder their group and mode 2770, and the file mode 660. If a release
  * changes the file format, update all processes together, because the older ones stop writing.
@@ -94,6 +96,7 @@ export function sqliteJournal(options: SqliteJournalOptions = {}): JournalStore 
       return isProcessGone(owner)
     },
     noteApi: (baseUrl) => thread.noteApi(baseUrl),
+    findTrialFile: () => (!settings.isNamed && hasTrialMark(settings.path) ? settings.path : undefined),
     close: () => thread.close(),
   }
 }

@@ -128,6 +128,8 @@ export interface ThreadSettings {
   readonly isNamed: boolean
   /** Whether `path` was resolved from the working directory. */
   readonly isRelative?: boolean | undefined
+  /** Whether a new file gets the trial mark, because a deploy would discard it. */
+  readonly isTrial?: boolean
   readonly busyTimeoutMs: number
   readonly allowNetworkFileSystem: boolean
   /** Whether receipts may be synced later; see the `settle` option. */

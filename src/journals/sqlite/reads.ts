@@ -256,7 +256,7 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
   const from = (after === null ? [0, '', -Infinity, 0] : JSON.parse(after)) as PruneCursor
   const [fromLean, fromKind, fromMs, fromId] = from
 
-  const rows: SqliteRow[] = []
+  const page = new PageRows()
   for (const isLean of [0, 1]) {
     for (
       let kind = selectNextKind(file, task, isLean, '');
@@ -267,7 +267,7 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
       const removalCutoffMs = removalCutoffsMs.get(kind) ?? -Infinity
       const untilMs = Math.max(isLean === 0 ? bodyCutoffMs : -Infinity, removalCutoffMs)
       const isBeforeCursor = isLean < fromLean || (isLean === fromLean && kind < fromKind)
-      if (isBeforeCursor || untilMs === -Infinity || rows.length > limit) continue
+      if (isBeforeCursor || untilMs === -Infinity || page.isFull) continue
 
       const isAtCursor = isLean === fromLean && kind === fromKind
       const [ms, id] = isAtCursor ? [fromMs, fromId] : [BEFORE_ALL_ENTRIES_MS, 0]
@@ -277,14 +277,14 @@ function selectPrunable(file: JournalFile, task: PrunableTask): RawPage {
       const sql = `${range} AND prunable_from_ms = ? AND id > ?
         UNION ALL ${range} AND prunable_from_ms > ? AND prunable_from_ms <= ? ORDER BY prunable_from_ms, id LIMIT ?`
       const group = [endpoint, scope, isLean, kind]
-      rows.push(...file.all(sql, [...group, ms, id, ...group, ms, untilMs, limit + 1 - rows.length]))
+      page.read(file, sql, [...group, ms, id, ...group, ms, untilMs, limit + 1 - page.rows.length], limit)
     }
   }
 
-  const last = rows[limit - 1]
-  const page = rows.slice(0, limit).map(toStored)
-  if (rows.length <= limit || last === undefined) return { rows: page, next: null }
-  return { rows: page, next: JSON.stringify([last['is_lean'], last['kind'], last['prunable_from_ms'], last['id']]) }
+  const last = page.rows.at(-1)
+  const rows = page.rows.map(toStored)
+  if (!page.isFull || last === undefined) return { rows, next: null }
+  return { rows, next: JSON.stringify([last['is_lean'], last['kind'], last['prunable_from_ms'], last['id']]) }
 }
 
 /** Returns the next kind in the index, or `null` after the last. */

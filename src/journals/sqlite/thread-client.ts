@@ -6,8 +6,8 @@ import type { MessagePort, Worker } from 'node:worker_threads'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { markOpenFailure } from '../../core/journal/open-failure.ts'
 import { loadBuiltin } from '../process-owner.ts'
-import { assertMayUseDefaultFile } from './default-file.ts'
-import { warnIfEphemeral } from './ephemeral-disk.ts'
+import { assertOutlivesDeploys } from './default-file.ts'
+import { findDiscardingHost, warnIfEphemeral } from './ephemeral-disk.ts'
 import { redactDatabaseUrl } from './location.ts'
 import { program } from './program.ts'
 import type { Batch, Task, TaskResult, Tasks, ThreadData, ThreadSettings } from './protocol.ts'
@@ -48,7 +48,8 @@ class Thread {
     // Use a dedicated channel, because in Deno the worker cannot poll `parentPort` for messages.
     const { port1, port2 } = new threads.MessageChannel()
     this.#port = port1
-    this.#worker = startWorker(threads, settings, port2)
+    const isTrial = settings.isRelative === true || findDiscardingHost(settings.path) !== undefined
+    this.#worker = startWorker(threads, { ...settings, isTrial }, port2)
 
     port1.on('message', (results: readonly TaskResult[]) => {
       const isDraining = this.#inbox.length > 0
@@ -158,7 +159,7 @@ export class ThreadClient {
   #pendingCount = 0
   #onIdle: (() => void) | undefined
   #closing: Promise<void> | undefined
-  /** The APIs whose clients have got a file in the working directory, until each has passed the check. */
+  /** The APIs of this journal's clients, until each has passed the check. */
   readonly #uncheckedApis = new Set<string>()
 
   constructor(settings: ThreadSettings) {
@@ -168,7 +169,7 @@ export class ThreadClient {
 
   /** The check waits for the first request, because builds and server rendering create clients that they never use. */
   noteApi(baseUrl: string): void {
-    if (this.#settings.isRelative) this.#uncheckedApis.add(baseUrl)
+    this.#uncheckedApis.add(baseUrl)
   }
 
   assertOpen(): void {
@@ -183,7 +184,7 @@ export class ThreadClient {
   request<Name extends keyof Tasks>(task: Name, input: Tasks[Name]['input']): Promise<Tasks[Name]['output']> {
     this.assertOpen()
     for (const baseUrl of this.#uncheckedApis) {
-      assertMayUseDefaultFile(this.#settings.path, baseUrl)
+      assertOutlivesDeploys(this.#settings, baseUrl)
       this.#uncheckedApis.delete(baseUrl)
     }
 

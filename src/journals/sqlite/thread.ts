@@ -61,6 +61,8 @@ function runQueuedReads(): void {
   for (const reading of now) {
     const { id } = reading.task
     try {
+      // A connection to a deleted WAL would not see what other processes write.
+      if (reading === now[0]) file.disconnectIfStale()
       const value = readWithRetry(reading)
       if (value === undefined) reads.push(reading)
       else results.push({ id, value })

@@ -1,4 +1,4 @@
-/** What a failed or blocked callback leaves behind on plain `pg`. test/backend/orms has the same for the ORMs. */
+/** What a failed or blocked callback leaves behind on plain `pg`. orms/ has the same for the ORMs. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createCredits } from 'billonce/credits'
 import { createInbox } from 'billonce/inbox'

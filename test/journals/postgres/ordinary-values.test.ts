@@ -37,10 +37,10 @@ describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
     await credits.grant(DIGITS, 1999, { operationId: DIGITS })
 
     const hold = expectHeld(await credits.hold(id, 0.07 * 100, { operationId: id }))
-    await expect(hold.settle(0.5)).rejects.toMatchObject({ field: 'cost' })
+    await expect(hold.settle(Number.NaN)).rejects.toMatchObject({ field: 'cost' })
     expect(await hold.close()).toMatchObject({ cost: 7 })
 
-    expect(await readActivity(credits, id, 10)).toEqual([`${DIGITS} grant 1,999`, `${DIGITS} closed -7`])
+    expect(await readActivity(credits, id, 10)).toEqual([`${DIGITS} grant 1,999`, `${DIGITS} settled -7`])
     await expect(credits.balance(document)).rejects.toMatchObject({ field: 'account' })
   })
 

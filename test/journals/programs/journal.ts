@@ -24,7 +24,7 @@ function tell(line: unknown): void {
   writeSync(1, `${JSON.stringify(line)}\n`)
 }
 
-function named(index: number, state: JournalEntry['state'] = 'sending', version = 1): JournalEntry {
+function createEntry(index: number, state: JournalEntry['state'] = 'sending', version = 1): JournalEntry {
   return sampleEntry({ operationId: `${name}-${index}`, state, version })
 }
 
@@ -56,8 +56,8 @@ async function run(): Promise<void> {
       const one = async (): Promise<void> => {
         while (next < count) {
           const index = next++
-          const { inserted } = await journal.insert(named(index), [])
-          const replaced = await journal.replace(named(index, 'succeeded', 2))
+          const { inserted } = await journal.insert(createEntry(index), [])
+          const replaced = await journal.replace(createEntry(index, 'succeeded', 2))
           if (!inserted || !replaced) throw new Error(`Operation ${index} was refused.`)
         }
       }
@@ -93,7 +93,7 @@ async function run(): Promise<void> {
         // Sleep briefly, because sixteen busy loops would starve the process that opens the barrier.
         while (!existsSync(join(path, `go-${round}`))) Atomics.wait(SLEEP, 0, 0, 0.2)
         const store = sqliteJournal({ path: join(path, `round-${round}`, 'journal.sqlite'), busyTimeoutMs })
-        const { inserted } = await store.insert(named(round), [])
+        const { inserted } = await store.insert(createEntry(round), [])
         await store.close()
         tell({ round, inserted })
       }
@@ -103,7 +103,7 @@ async function run(): Promise<void> {
     case 'reopen': {
       for (let round = 0; round < count; round++) {
         const store = sqliteJournal({ path, busyTimeoutMs })
-        await store.insert(named(round), [])
+        await store.insert(createEntry(round), [])
         await store.close()
       }
       break
@@ -114,7 +114,7 @@ async function run(): Promise<void> {
       const one = async (): Promise<void> => {
         for (;;) {
           const index = next++
-          await journal.insert(named(index), [])
+          await journal.insert(createEntry(index), [])
           tell(index)
         }
       }
@@ -123,14 +123,14 @@ async function run(): Promise<void> {
     }
     // Kills itself as soon as the last of `count` inserts is acknowledged.
     case 'crash': {
-      for (let index = 0; index < count; index++) await journal.insert(named(index), [])
+      for (let index = 0; index < count; index++) await journal.insert(createEntry(index), [])
       process.kill(process.pid, 'SIGKILL')
       break
     }
     // Inserts one entry and does not close the journal.
     case 'insert': {
       try {
-        tell(await journal.insert(named(0), []))
+        tell(await journal.insert(createEntry(0), []))
       } catch (error) {
         const { fault, message } = error as { fault?: string; message?: string }
         tell({ fault, message })
@@ -140,7 +140,7 @@ async function run(): Promise<void> {
     // Inserts `count` entries, and stays idle until it is killed. A minute passes in 100 ms.
     case 'idle': {
       replaceMinuteInThread(100)
-      for (let index = 0; index < count; index++) await journal.insert(named(index), [])
+      for (let index = 0; index < count; index++) await journal.insert(createEntry(index), [])
       tell('inserted')
       setInterval(() => undefined, 1000)
       break
@@ -149,7 +149,7 @@ async function run(): Promise<void> {
     case 'end':
     case 'close-and-end': {
       replaceMinuteInThread(86_400_000)
-      await journal.insert(named(0), [])
+      await journal.insert(createEntry(0), [])
       if (command === 'close-and-end') await journal.close()
       tell('done')
       break

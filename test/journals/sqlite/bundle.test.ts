@@ -52,7 +52,7 @@ test.each(Object.entries(forms))('starts the SQLite worker from a server bundle:
       target,
       minify,
       rolldownOptions: {
-        input: join(import.meta.dirname, 'programs', 'journal.ts'),
+        input: join(import.meta.dirname, '../programs/journal.ts'),
         output: { format, keepNames, entryFileNames: `server.${format === 'es' ? 'mjs' : 'cjs'}` },
       },
     },

@@ -2,11 +2,13 @@
 import { createBillingClient } from 'billonce'
 import type { BillingClientOptions } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
-import { mkdtempSync, readdirSync, realpathSync } from 'node:fs'
+import { spawnSync } from 'node:child_process'
+import fs, { mkdtempSync, readdirSync, realpathSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { removeTree } from '../../support/files.ts'
+import { bundleProgram } from '../../support/node-program.ts'
 import { coffee } from '../../support/world.ts'
 
 /** Stands for a real API. */
@@ -80,6 +82,64 @@ test('another relative path serves a real API only if its file exists', async ()
   expect(fetch).not.toHaveBeenCalled()
 
   await chargeWithPath(join(folder, 'billing.sqlite'))
+  expect(await charge(LIVE)).toBe('succeeded')
+  expect(fetch).toHaveBeenCalledOnce()
+})
+
+test.each(['http://127.0.0.1:4000', 'http://localhost:3000', 'http://[::1]:3000', 'http://billing.localhost'])(
+  'is created for %s only if NODE_ENV says that this is no server',
+  async (baseUrl) => {
+    for (const mode of [undefined, 'staging']) {
+      vi.stubEnv('NODE_ENV', mode)
+      await expect(charge(baseUrl)).rejects.toThrow('may bill for real')
+    }
+    expect(fetch).not.toHaveBeenCalled()
+    expect(readdirSync(folder)).toEqual([])
+
+    vi.stubEnv('NODE_ENV', 'development')
+    expect(await charge(baseUrl)).toBe('succeeded')
+  },
+)
+
+test('is created for a reserved name without NODE_ENV', async () => {
+  vi.stubEnv('NODE_ENV', undefined)
+  expect(await charge('https://api.test')).toBe('succeeded')
+})
+
+test.for([[['--test']], [[]]])('is created for loopback in node:test, which sets no NODE_ENV: %j', async ([flags]) => {
+  const program = await bundleProgram(join(import.meta.dirname, '../programs/node-test.ts'))
+
+  const { status, stdout } = spawnSync(process.execPath, [...flags!, program], {
+    cwd: folder,
+    env: {},
+    encoding: 'utf8',
+  })
+
+  expect(status, stdout).toBe(0)
+  expect(readdirSync(folder)).toEqual(['.billonce'])
+})
+
+test('another relative path does not serve a real API after a fake, until it is made absolute', async () => {
+  vi.stubEnv('BILLONCE_JOURNAL', 'billing.sqlite')
+  await charge('https://api.test', { scope: 'shop/test' })
+
+  await expect(charge(LIVE)).rejects.toThrow('was created for trying things out')
+
+  vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'billing.sqlite'))
+  expect(await charge(LIVE)).toBe('succeeded')
+})
+
+test("ignores a developer's mark that a deploy has put beside an older journal", async () => {
+  const path = join(folder, 'billing.sqlite')
+  vi.stubEnv('BILLONCE_JOURNAL', path)
+  await charge(LIVE)
+  writeFileSync(`${path}.trial`, '')
+  const yesterdayMs = Date.now() - 86_400_000
+  vi.spyOn(fs, 'statSync').mockImplementation(
+    (file) => ({ birthtimeMs: file === path ? yesterdayMs : Date.now() }) as never,
+  )
+  vi.stubEnv('BILLONCE_JOURNAL', 'billing.sqlite')
+
   expect(await charge(LIVE)).toBe('succeeded')
   expect(fetch).toHaveBeenCalledOnce()
 })

@@ -1,15 +1,18 @@
-/** The warning about a journal file on a host that discards it. Mounts are faked, because real ones need root. */
+/** A journal file on a host that discards it. Mounts are faked, because real ones need root. */
+import { createBillingClient } from 'billonce'
 import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createFakeApi } from 'billonce/testing'
 import { spawnSync } from 'node:child_process'
 import fs from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { beforeEach, expect, test, vi } from 'vitest'
+import { beforeEach, describe, expect, test, vi } from 'vitest'
 import { defaultJournal } from '../../../src/journals/default-node.ts'
 import { removeTree } from '../../support/files.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { isWindows } from '../../support/platform.ts'
+import { coffee } from '../../support/world.ts'
 
 const [EXT4, TMPFS, OVERLAY] = [0xef_53, 0x01_02_19_94, 0x79_4c_76_30]
 const HOSTS = [
@@ -20,6 +23,8 @@ const HOSTS = [
   ['Fly.io', 'FLY_MACHINE_ID', true],
   ['Cloud Run', 'K_SERVICE', false],
   ['Cloud Run', 'CLOUD_RUN_JOB', false],
+  ['Vercel', 'VERCEL_REGION', false],
+  ['AWS Lambda', 'AWS_LAMBDA_FUNCTION_NAME', false],
 ] as const
 
 let folder = ''
@@ -43,7 +48,7 @@ function mount(type: number, { root = EXT4, alsoAt = [] as string[] } = {}): voi
   const isMounted = (path: fs.PathLike) =>
     alsoAt.includes(String(path)) ||
     (String(path).startsWith(folder) && fs.realpathSync(path).startsWith(join(folder, 'mount')))
-  vi.spyOn(fs, 'statSync').mockImplementation((path) => ({ dev: isMounted(path) ? 2 : 1 }) as never)
+  vi.spyOn(fs, 'statSync').mockImplementation((path) => ({ dev: isMounted(path) ? 2 : 1, birthtimeMs: 0 }) as never)
   vi.spyOn(fs, 'statfsSync').mockImplementation((path) => ({ type: isMounted(path) ? type : root }) as never)
 }
 
@@ -150,4 +155,73 @@ test('is quiet about the journal of testing/setup, but not about others in that 
 
   expect(status).toBe(0)
   expect(stderr.match(/(?<=discards the journal )\S+/g)).toEqual([other])
+})
+
+describe('a client of a real API', () => {
+  beforeEach(() => void vi.stubEnv('NODE_ENV', undefined))
+
+  /** @returns the number of charges that this call has made */
+  async function charge(path: string, baseUrl = 'https://billing.invalid'): Promise<number> {
+    const { fetch, ledger } = createFakeApi()
+    const journal = sqliteJournal({ path: join(folder, path) })
+    const billing = createBillingClient({ baseUrl, scope: 'shop/live', fetch, journal })
+    try {
+      await billing.charge(coffee, { operationId: 'order-1' })
+      return ledger.effects.length
+    } finally {
+      await billing.close()
+      await journal.close()
+    }
+  }
+
+  test.for(HOSTS)('creates no journal on %s, by %s', async ([name, variable]) => {
+    vi.stubEnv(variable, 'true')
+
+    await expect(charge('journal.sqlite')).rejects.toThrow(`${name} discards`)
+    await expect(charge('journal.sqlite', 'http://127.0.0.1:4000')).rejects.toThrow(variable)
+
+    expect(fs.readdirSync(folder)).toEqual(['mount'])
+  })
+
+  test('rejects a journal that a health check has created there first', async () => {
+    vi.stubEnv('RENDER', 'true')
+    await open('journal.sqlite')
+
+    await expect(charge('journal.sqlite')).rejects.toThrow('Render discards')
+  })
+
+  test('only warns about a journal that was there before, which may have open writes', async () => {
+    await open('journal.sqlite')
+    vi.stubEnv('RENDER', 'true')
+
+    expect(await charge('journal.sqlite')).toBe(1)
+    expect(warnings).toHaveLength(1)
+  })
+
+  test('starts on a volume, in an emulator, and with a fake', async () => {
+    vi.stubEnv('RENDER', 'true')
+
+    expect(await charge('mount/journal.sqlite'), 'volume').toBe(1)
+    expect(await charge('fake.sqlite', 'https://api.test'), 'fake').toBe(1)
+    vi.stubEnv('NODE_ENV', 'development')
+    expect(await charge('emulator.sqlite'), 'emulator').toBe(1)
+  })
+
+  test('only warns if the mount cannot be read', async () => {
+    vi.stubEnv('RENDER', 'true')
+    vi.mocked(fs.statfsSync).mockImplementation(() => {
+      throw new Error('EACCES')
+    })
+
+    expect(await charge('mount/journal.sqlite')).toBe(1)
+    expect(warnings).toHaveLength(1)
+  })
+
+  test('only warns in a container of an unknown host', async () => {
+    vi.stubEnv('NODE_ENV', 'production')
+    mount(EXT4, { root: OVERLAY })
+
+    expect(await charge('journal.sqlite')).toBe(1)
+    expect(warnings).toHaveLength(1)
+  })
 })

@@ -125,7 +125,7 @@ describe("settle: 'lazy'", () => {
       const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
 
       try {
-        const program = await bundleProgram(join(import.meta.dirname, 'programs/lazy.ts'))
+        const program = await bundleProgram(join(import.meta.dirname, '../programs/lazy.ts'))
         const counts = { flushed: 0, lazy: 0 }
         let mostLazy = 0
         for (const settle of ['flushed', 'lazy'] as const) {

@@ -40,7 +40,7 @@ describe('parsing the journal path', () => {
     ['~/billing.sqlite', join(homedir(), 'billing.sqlite')],
     ['"${HOME}/billing.sqlite"', join(homedir(), 'billing.sqlite')],
     [pathToFileURL('/var/lib/my shop/billing.sqlite').href, resolve('/var/lib/my shop/billing.sqlite')],
-    ['../../core/journal/~/billing.sqlite', '~/billing.sqlite'],
+    ['./~/billing.sqlite', '~/billing.sqlite'],
     ['file:./billing.sqlite', 'billing.sqlite'],
     ['billing~1.sqlite', 'billing~1.sqlite'],
     ['""', '.billonce/journal.sqlite'],

@@ -22,7 +22,7 @@ beforeEach(() => {
 })
 
 async function traced(...flags: string[]): Promise<string> {
-  const program = [process.execPath, ...nodeArguments, join(import.meta.dirname, 'programs/checkpoints.ts'), path]
+  const program = [process.execPath, ...nodeArguments, join(import.meta.dirname, '../programs/checkpoints.ts'), path]
   await promisify(execFile)('strace', ['-f', '--seccomp-bpf', '-o', `${path}.trace`, ...flags, ...program])
   return readFileSync(`${path}.trace`, 'utf8')
 }

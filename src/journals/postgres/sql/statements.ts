@@ -181,6 +181,7 @@ function unnest(columns: readonly Column[], more: readonly string[] = []): strin
 
 /** The server's current time in Unix milliseconds. */
 export const NOW_MS = "(date_part('epoch', clock_timestamp()) * 1000)"
+const PRUNE_ORDER = 'm.kind, m.is_lean, m.prunable_from_ms, m.id'
 const DURABLE_MODES = "('on', 'remote_apply')"
 const WAIT_FOR_DISK = `set_config('synchronous_commit',
   CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)`
@@ -402,15 +403,15 @@ export function buildStatements(
         FROM kinds k CROSS JOIN (VALUES (false), (true)) AS lean(is_lean)
         LEFT JOIN unnest($3::text[], $4::float8[]) AS n(kind, at_ms) ON n.kind = k.kind
         WHERE k.kind IS NOT NULL AND (k.kind, lean.is_lean) >= ($5::text, $6::bool))
-      SELECT m.id::text AS at, m.is_lean::text AS is_lean, m.prunable_from_ms::text AS from_ms, ${joinColumns(STORED_COLUMNS, 'm.')}
-      FROM ranges r CROSS JOIN LATERAL (
+      SELECT m.id::text AS at, m.is_lean::text AS is_lean, m.prunable_from_ms::text AS from_ms, ${buildPageColumns(PRUNE_ORDER)}
+      FROM (SELECT m.* FROM ranges r CROSS JOIN LATERAL (
         SELECT e.id, e.is_lean, e.prunable_from_ms, ${stored} FROM ${entries} e
         WHERE e.place_id = $1 AND ${IS_PRUNABLE} AND e.kind = r.kind AND e.is_lean = r.is_lean AND e.prunable_from_ms <= r.until_ms
           AND (e.prunable_from_ms, e.id) > (
             CASE WHEN r.kind = $5::text AND r.is_lean = $6::bool THEN $7::float8 ELSE '-Infinity' END,
             CASE WHEN r.kind = $5::text AND r.is_lean = $6::bool THEN $8::int8 ELSE 0 END)
         ORDER BY e.prunable_from_ms, e.id LIMIT $9) m
-      ORDER BY m.kind, m.is_lean, m.prunable_from_ms, m.id LIMIT $9`,
+      ORDER BY ${PRUNE_ORDER} LIMIT $9) m ORDER BY ${PRUNE_ORDER}`,
     // Jumps through the index from one endpoint and scope to the next, as `dueScopes` does.
     prunableScopes: `WITH RECURSIVE places AS (
         (SELECT place_id, endpoint, scope FROM ${entries} WHERE ${IS_PRUNABLE} ORDER BY place_id LIMIT 1)
