@@ -157,7 +157,7 @@ test('the routes accept an amount that the page has not rounded', async () => {
 
 test('an order whose discounts leave only a floating-point error is free', async () => {
   const free = { amount: NEAR_ZERO, currency: 'eur' }
-  const { payments, newPage, told } = openStripeShop({ backend: { order: () => free } })
+  const { payments, newPage, told } = openStripeShop({ backend: { order: () => ({ ...free, free: true }) } })
 
   await settled(payments.charge('job', { ...free, paymentMethod: '' }))
   await settled(newPage().charge(free, { operationId: 'page' }))

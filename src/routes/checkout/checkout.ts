@@ -21,7 +21,7 @@ import { assertOptions } from './options.ts'
 import type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
 import { OrderPayment } from './order-payment.ts'
 import type { PageTry } from './order-payment.ts'
-import { answerOtherPayment, isOtherPayment } from './rules.ts'
+import { answerOtherPayment, omitAmountIfOtherUnit, isOtherPayment } from './rules.ts'
 
 export type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
 export { checkoutWebhook } from './webhook.ts'
@@ -79,8 +79,16 @@ const BODY_ADVICE = '\nCall routes.handle(request) without request.json() or req
  * @example
  * const billing = createBillingClient({
  *   ...provider, // baseUrl, credentials, and a dialect such as mollie()
- *   scope: 'my-shop/live', // another one for test keys, and never the customer
+ *   scope: 'my-shop/live', // your application, never the customer. Use another one for test keys
  *   journal: postgresJournal({ pool }), // one for all your servers
+ *   async isOwed({ operationId, amount, currency }) {
+ *     const unpaid = await pool.query(
+ *       `SELECT 1 FROM orders WHERE id = $1 AND NOT canceled
+ *        AND paid_by IS NULL AND amount = $2 AND lower(currency) = lower($3)`,
+ *       [operationId, amount, currency],
+ *     )
+ *     return unpaid.rowCount === 1
+ *   },
  *   onSettled: {
  *     async charge(outcome) {
  *       if (outcome.status !== 'succeeded') return
@@ -121,10 +129,12 @@ export function checkoutRoutes(billing: BillingClient, options: CheckoutRoutesOp
       const loadOrder = async (): Promise<CheckoutOrder> => readOrder(await options.order(id, request, from))
       const order = await loadOrder()
       const answer = await withPayment(id, (payment) => work(payment, order))
+      if (answer?.status !== 'paid') return answer
 
       // Load the order again, because the shop's handler may have accepted the payment meanwhile.
       const isOther = isOtherPayment(answer, order) && isOtherPayment(answer, await loadOrder())
-      return isOther && answer?.status === 'paid' ? answerOtherPayment(answer.payment) : answer
+      const shown = omitAmountIfOtherUnit(answer.payment)
+      return isOther ? answerOtherPayment(shown) : { status: 'paid', payment: shown }
     }
 
     return handleWithCors(request, allowedOrigins, () =>
@@ -173,10 +183,11 @@ function isToken(text: string): boolean {
 
 /** Reads each field by its name, because an ORM's row may have getters, which a spread would miss. */
 function readOrder(given: CheckoutOrder | null | undefined): CheckoutOrder {
-  const { amount, currency, paid, customer, description, metadata } = requireOrder(given)
+  const { amount, currency, free, paid, customer, description, metadata } = requireOrder(given)
   return {
     amount: parseAmount(amount),
     currency,
+    free,
     paid: paid === undefined ? undefined : readPaid(paid),
     customer: parseObjectId(customer),
     description,

@@ -1,12 +1,13 @@
 /** Takes an order's open revision toward its end, because on a host without `start()` nothing else does. */
 import { raceDeadline } from '../../core/async.ts'
-import { recordLookUp } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
+import { recordLookUp } from '../../core/feature-api.ts'
 import { awaitsDecision, isCheckoutTry, isLostSession, rejectUnprocessed } from '../../core/model/entry/checkout-try.ts'
 import { isDeliverable } from '../../core/model/entry/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../../core/model/entry/entry.ts'
 import { HOUR_MS } from '../../core/util/time.ts'
 import { advance } from '../../core/model/entry/transitions.ts'
+import type { RefundCheckTiming } from '../../core/billing-api/dialect.ts'
 import { applyLookUpToTry } from '../../core/billing-api/dialects/try-look-up.ts'
 
 /** Between two look-ups of a try, and between two of its resends, however often pages ask. */
@@ -56,7 +57,12 @@ export class RecentRequests {
   readonly #lookUps = new Map<string, RecentLookUp>()
   readonly #resends = new Map<string, { readonly atMs: number }>()
 
-  async lookUp(client: ClientInternals, entry: JournalEntry, ifRecent: IfRecent): Promise<LookUp> {
+  async lookUp(
+    client: ClientInternals,
+    entry: JournalEntry,
+    ifRecent: IfRecent,
+    refundCheck: RefundCheckTiming,
+  ): Promise<LookUp> {
     const { clock, closing } = client.journal
 
     const needsPerson = entry.contradiction || awaitsDecision(entry)
@@ -79,7 +85,8 @@ export class RecentRequests {
     this.#lookUps.delete(entry.key)
     this.#lookUps.set(entry.key, own)
 
-    own.result = (await raceDeadline(clock, lookUpAndRecord(client, entry), own.atMs + MAX_STEP_MS)) ?? NO_STATUS
+    const lookingUp = lookUpAndRecord(client, entry, refundCheck)
+    own.result = (await raceDeadline(clock, lookingUp, own.atMs + MAX_STEP_MS)) ?? NO_STATUS
     return { result: own.result, isOld: false }
   }
 
@@ -113,9 +120,13 @@ function findRecent<Recent extends { readonly atMs: number }>(
   return requests.get(key)
 }
 
-async function lookUpAndRecord(client: ClientInternals, target: JournalEntry): Promise<LookUpResult> {
+async function lookUpAndRecord(
+  client: ClientInternals,
+  target: JournalEntry,
+  refundCheck: RefundCheckTiming,
+): Promise<LookUpResult> {
   const { calls, handlers, journal, billingApi } = client
-  const finding = await billingApi.lookUp(target)
+  const finding = await billingApi.lookUp(target, refundCheck)
 
   if (finding.found === 'unclear') {
     const { open, response } = finding

@@ -9,10 +9,18 @@ import type { Dialect } from '../../core/billing-api/dialect.ts'
 export interface CheckoutOrder {
   /**
    * The price in minor units: 1250 is 12.50 EUR. A whole number that your database returns as a string or a BigInt works
-   * too. A click completes an order of 0 without the provider: `onSettled` gets a receipt with the `id` `free`.
-   * So let `order` return `undefined` for an empty cart.
+   * too. An order of 0 needs `free`.
    */
   readonly amount: number
+  /**
+   * Whether an `amount` of 0 is meant, as with a full coupon. A click then completes the order without the provider,
+   * and `onSettled` gets a receipt with the `id` `free`. Otherwise the page gets `not-possible`, and the order can be
+   * paid once it has a price. With any other amount, the field is ignored.
+   *
+   * Do not derive it from the amount, or an empty cart is completed for free, and can never be paid.
+   * @default `false`
+   */
+  readonly free?: boolean | null | undefined
   /** An ISO 4217 code, such as `eur`. */
   readonly currency: string
   /**

@@ -5,8 +5,8 @@
  */
 import { raceDeadline } from '../../core/async.ts'
 import { readCall } from '../../core/client/call-options.ts'
-import { buildOutcome } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
+import { buildOutcome } from '../../core/feature-api.ts'
 import {
   describeOperation,
   InvalidInputError,
@@ -37,10 +37,17 @@ import { HOUR_MS } from '../../core/util/time.ts'
 import type { Progress } from '../../core/model/response/classification.ts'
 import { warnOnce } from '../../core/util/warn-once.ts'
 import { describeCallbackError } from '../../core/billing-api/credentials.ts'
-import { explainAmountString } from '../page/order-values.ts'
+import { explainAmountString, isUnpriced, UNPRICED_ERROR } from '../page/order-values.ts'
 import type { PageAnswer } from '../page/responses.ts'
 import { createFreeRevision } from './free-order.ts'
-import { answerSessions, explainUniqueField, HOSTED, isOpenSession, isPayableSession } from './sessions.ts'
+import {
+  answerSessions,
+  explainUniqueField,
+  HOSTED,
+  isOpenSession,
+  isPayableSession,
+  wasJustUnpaid,
+} from './sessions.ts'
 import { MAX_STEP_MS, rejectIfUnprocessed, resend } from './open-payment.ts'
 import type { IfRecent, LookUp, LookUpResult, RecentRequests } from './open-payment.ts'
 import type { CheckoutOrder, CheckoutRoutesOptions } from './options.ts'
@@ -102,7 +109,7 @@ export class OrderPayment {
 
     // Bring the order up to date. Only a new try that is allowed may cancel what waits for the customer.
     await this.#update('reuse', digest)
-    const isNewAndAllowed = !this.#findTry(digest) && !this.#findRefusal(params, pageTry)
+    const isNewAndAllowed = !this.#findTry(digest) && !this.#findRefusal(order, params, pageTry)
     if (isNewAndAllowed) await this.#extendOpenTry(order, digest)
     if (isNewAndAllowed) await this.#cancelAndRecheck(order, cancel)
 
@@ -113,7 +120,7 @@ export class OrderPayment {
     const repeated = this.#findTry(digest)
     if (repeated) return await this.#answerUnpaidTry(repeated, order, pageTry)
 
-    const refusal = this.#findRefusal(params, pageTry)
+    const refusal = this.#findRefusal(order, params, pageTry)
     if (refusal instanceof InvalidInputError) return refuseInvalid(refusal, explainAmountString(order.amount))
     if (refusal) return refusal
 
@@ -240,10 +247,14 @@ export class OrderPayment {
       warnOnce(
         `an order has a try in the dialect ${foreign.dialect.name}, which this client lacks. ${PROVIDER_CHANGE_ADVICE}`,
       )
+
+    const nowMs = this.#client.journal.clock.nowMs()
     await Promise.all(
-      entries.map(async (entry) =>
-        this.#lookUps.set(entry.key, await this.#recent.lookUp(this.#client, entry, ifRecent)),
-      ),
+      entries.map(async (entry) => {
+        // A customer who is waiting for the result of a payment that was just made must not wait for a second request.
+        const refundCheck = ifRecent === 'reuse' && wasJustUnpaid(entry, nowMs) ? 'skip' : 'after'
+        this.#lookUps.set(entry.key, await this.#recent.lookUp(this.#client, entry, ifRecent, refundCheck))
+      }),
     )
     await this.#read()
   }
@@ -303,7 +314,7 @@ export class OrderPayment {
   }
 
   /** Why a new try cannot be sent, even once all earlier ones are rejected. */
-  #findRefusal(params: ChargeParams, shown: PageTry): PageAnswer | InvalidInputError | undefined {
+  #findRefusal(order: CheckoutOrder, params: ChargeParams, shown: PageTry): PageAnswer | InvalidInputError | undefined {
     const isFree = params.amount === 0
     try {
       // A charge cannot have an amount of 0, but the other values of a free order have to be valid too.
@@ -313,7 +324,8 @@ export class OrderPayment {
       throw error
     }
     if (!isFree && rules.isAtCap(this.#revisions)) return rules.TOO_MANY_TRIES
-    return rules.isSamePrice(shown, params) ? undefined : rules.PRICE_CHANGED
+    if (!rules.isSamePrice(shown, params)) return rules.PRICE_CHANGED
+    return isUnpriced(order.amount, order.free) ? new InvalidInputError('amount', UNPRICED_ERROR) : undefined
   }
 
   /**

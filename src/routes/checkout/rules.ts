@@ -116,5 +116,10 @@ export function answerPaid(entry: SucceededEntry): PageAnswer {
 
 export function toPaidAnswer(id: string, amount: unknown, currency: unknown): PageAnswer {
   if (typeof amount !== 'number' || typeof currency !== 'string') return { status: 'paid', payment: { id } }
-  return { status: 'paid', payment: { id, amount: OTHER_UNIT.test(currency) ? undefined : amount, currency } }
+  return { status: 'paid', payment: { id, amount, currency } }
+}
+
+/** Leaves out an amount that the page would format wrongly. Call it last, because `isOtherPayment` needs the amount. */
+export function omitAmountIfOtherUnit<T extends Partial<Received>>(payment: T): T {
+  return OTHER_UNIT.test(payment.currency ?? '') ? { ...payment, amount: undefined } : payment
 }

@@ -4,7 +4,7 @@ import type { AcceptedEntry, JournalEntry } from '../../core/model/entry/entry.t
 import { findField, isJsonObject } from '../../core/util/json.ts'
 import { readActionUrl } from '../../core/model/outcome/outcome.ts'
 import { parseReceived } from '../../core/util/parse-json.ts'
-import { DAY_MS } from '../../core/util/time.ts'
+import { DAY_MS, MINUTE_MS } from '../../core/util/time.ts'
 import { readNextAction } from '../../core/billing-api/dialects/api-response.ts'
 import type { PageAnswer } from '../page/responses.ts'
 import type { LookUp } from './open-payment.ts'
@@ -16,6 +16,9 @@ import type { Price } from './rules.ts'
  * in it.
  */
 const MAX_SESSION_REUSE_MS = 30 * DAY_MS
+
+/** Long enough for most customers to pay, and too short for support to have refunded that payment too. */
+const JUST_UNPAID_MS = 5 * MINUTE_MS
 
 /** What the page passes as `paymentMethod` to get a session. */
 export const HOSTED = 'hosted'
@@ -41,6 +44,11 @@ export function explainUniqueField({ attempts, dialect, request }: JournalEntry)
 
 export function isOpenSession(entry: JournalEntry): entry is AcceptedEntry {
   return entry.state === 'accepted' && isPaymentSession(entry) && !entry.contradiction
+}
+
+/** Whether the session was created, or stored as unpaid, within the last few minutes. */
+export function wasJustUnpaid({ namedAtMs, notes }: JournalEntry, nowMs: number): boolean {
+  return nowMs < (notes?.unpaidAtMs ?? namedAtMs) + JUST_UNPAID_MS
 }
 
 /** Whether the customer can still pay in this session: it is open, or we have closed it, for its age or by evidence. */

@@ -9,6 +9,7 @@ import { parseId, parseReceived } from '../../core/util/parse-json.ts'
 import { encodeSegment } from '../../core/model/operation/path-template.ts'
 import { warnOnce } from '../../core/util/warn-once.ts'
 import { requestCredentials } from '../../core/billing-api/credentials.ts'
+import { fetchIfRefunded } from './dialects/refunds.ts'
 import { MAX_STEP_MS } from './open-payment.ts'
 import type { PaymentRef, WebhookSource } from './webhook-source.ts'
 
@@ -64,15 +65,15 @@ async function fetchPayment(
   source: WebhookSource,
   id: string,
 ): Promise<FetchedPayment> {
-  const { statusPath, read, orderField, notFoundStatuses } = source.payment
+  const { statusPath, read, orderField, notFoundStatuses, refunds } = source.payment
   const { dialect, scope } = settings
   const unsent = { scope, attempts: [], attemptsBegun: 0, request: { keyHeader: dialect.keyHeader(id) } }
   const credentials = await requestCredentials(unsent, settings, billingApi.runtime)
   if ('held' in credentials) return NO_STATUS
 
   const path = statusPath.slice(1).replace('{id}', encodeSegment(id, 'id'))
-  const request = { method: 'GET', path, body: null, contentType: null, keyHeader: null, headers: dialect.headers }
-  const response = await billingApi.send({ request, freshHeaders: credentials.headers })
+  const requests = billingApi.createRequests(dialect.headers, credentials.headers, dialect)
+  const response = await requests.get(path)
   if (response === 'not-sent' || response.kind === 'lost') return NO_STATUS
 
   const { status, body } = response
@@ -93,6 +94,7 @@ async function fetchPayment(
   // The provider's spelling of the ID is the one that the journal has.
   const found = { id: parseId(result.id) ?? id, orderId }
   if (result.status !== 'succeeded') return { kind: result.status, ...found }
-  if (result.amount === 0) return { kind: 'unpaid', ...found }
+  if (result.amount === 0 || (refunds && (await fetchIfRefunded(refunds, found.id, requests))))
+    return { kind: 'unpaid', ...found }
   return { kind: 'captured', ...found, amount: Number(result.amount), currency: String(result.currency).toLowerCase() }
 }

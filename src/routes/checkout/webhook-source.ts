@@ -6,6 +6,7 @@ import { parseId, parseReceived } from '../../core/util/parse-json.ts'
 import type { ApiResponse, ApiResult } from '../../core/billing-api/dialects/api-description.ts'
 import type { Dialect } from '../../core/billing-api/dialect.ts'
 import { readBody } from '../http.ts'
+import type { RefundRoute } from './dialects/refunds.ts'
 
 /** Fields are paths with dots, such as `data.id`. */
 export interface WebhookSource {
@@ -22,6 +23,8 @@ export interface WebhookSource {
     readonly read: (response: ApiResponse) => ApiResult | undefined
     readonly orderField: string
     readonly notFoundStatuses: readonly number[]
+    /** Only if the status does not show a refund. */
+    readonly refunds?: RefundRoute
   }
   /** Payments without an order's ID are not a checkout's, and are ignored. */
   readonly needsOrder?: true

@@ -168,7 +168,8 @@ async function handleEvent(client: ClientInternals, shared: Shared, event: Payme
 /** Looks the try up if it can still be paid, and runs its handler if that is due. */
 async function updateTry(client: ClientInternals, { recent, source }: Shared, stored: JournalEntry): Promise<Status> {
   const { calls, handlers, journal, settings } = client
-  const lookUp = isPayable(stored) ? await recent.lookUp(client, stored, 'reuse') : undefined
+  // The event announces a payment, so ask for its refunds at once instead of afterwards.
+  const lookUp = isPayable(stored) ? await recent.lookUp(client, stored, 'reuse', 'concurrent') : undefined
   const entry = lookUp ? await journal.reread(stored) : stored
 
   if (isUnhandled(entry) && settings.handlers.has(entry.kind)) {

@@ -8,6 +8,19 @@ export function explainAmountString(amount: unknown): string {
     : ''
 }
 
+/** SQLite and MySQL return `true` as 1. */
+export function isTrue(value: unknown): boolean {
+  return value === true || value === 1 || value === 1n
+}
+
+export const UNPRICED_ERROR =
+  'amount is 0, as in an empty cart or before a price is set. To give the order away, let order() also return free: true.'
+
+/** Whether the amount is 0 although the shop has not called the order free. Once completed, it could never be paid. */
+export function isUnpriced(amount: number, free: unknown): boolean {
+  return amount === 0 && !isTrue(free)
+}
+
 /**
  * Zero in any notation, such as `0.00`, `$0.00` or MySQL's zero date, and the ways in which SQL spells false. `{}` is an
  * empty JSON column that the driver returns as a string.

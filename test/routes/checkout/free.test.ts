@@ -1,4 +1,4 @@
-/** An order of 0 is completed by a click, without the provider, as at Stripe. */
+/** An order of 0 with `free` is completed by a click, without the provider, as at Stripe. */
 import { createBillingClient } from 'billonce'
 import { checkoutRoutes } from 'billonce/checkout'
 import { expect, test, vi } from 'vitest'
@@ -10,11 +10,66 @@ import { createTry, openShop, summarize } from './shop.ts'
 virtualTime()
 
 const FREE = { amount: 0 }
+const COUPON = { amount: 0, free: true }
+
+test.each([undefined, null, false, 0, 'false'])('an order of 0 with free: %o stays payable', async (free) => {
+  const { ask, billing, order, parcels, pay, provider, readLog } = openShop()
+  Object.assign(order, { amount: 0, free })
+
+  expect(await pay(undefined, FREE)).toBe('422 not-possible')
+  expect(await ask()).toBe('200 failed not-paid')
+  expect(await listAllEntries(billing)).toEqual([])
+  expect(readLog()).toContain('free: true')
+
+  order.amount = 5000
+
+  expect(await pay('ok')).toBe('200 succeeded 5000')
+  expect(provider.posts).toHaveLength(1)
+  expect(parcels).toHaveLength(1)
+})
+
+test.each([1, 1n])('free: %o from a database counts as true', async (free) => {
+  const { order, parcels, pay } = openShop()
+  Object.assign(order, { amount: 0, free })
+
+  expect(await pay(undefined, FREE)).toBe('200 succeeded')
+  expect(parcels).toEqual(['free'])
+})
+
+test('an order with a price is charged despite free', async () => {
+  const { order, pay, provider } = openShop()
+  order.free = true
+
+  expect(await pay('ok')).toBe('200 succeeded 5000')
+  expect(provider.posts).toHaveLength(1)
+})
+
+test('a completed free order stays paid without free', async () => {
+  const { order, pay, readLog } = openShop()
+  Object.assign(order, COUPON)
+  await pay(undefined, FREE)
+
+  order.free = undefined
+
+  expect(await pay(undefined, { ...FREE, key: 'click-2' })).toBe('200 succeeded')
+  expect(readLog()).toBe('')
+})
+
+test('a click on an emptied cart does not cancel its 3-D Secure', async () => {
+  const cancel = vi.fn()
+  const { order, pay } = openShop({}, { cancel })
+  expect(await pay('3ds')).toMatch(/^200 requires_action/)
+
+  order.amount = 0
+  await pay(undefined, { ...FREE, key: 'click-2' })
+
+  expect(cancel).not.toHaveBeenCalled()
+})
 
 test('a click ships a free order once, and sends nothing', async () => {
   const { ask, listAlerts, options, order, parcels, pay, provider, routes } = openShop()
   const otherServer = checkoutRoutes(createBillingClient(options), { order: () => order })
-  order.amount = 0
+  Object.assign(order, COUPON)
   expect(await ask()).toBe('200 failed not-paid')
   expect(parcels).toEqual([])
 
@@ -31,7 +86,7 @@ test('a click ships a free order once, and sends nothing', async () => {
 test('a handler that fails gets the free order again, with its price', async () => {
   const charge = vi.fn().mockRejectedValueOnce(new Error('The database is down.'))
   const { billing, order, pay } = openShop({ onSettled: { charge } })
-  order.amount = 0
+  Object.assign(order, COUPON)
   billing.start()
 
   await pay(undefined, FREE)
@@ -45,7 +100,7 @@ test('a coupon completes an order whose card was declined', async () => {
   const { order, parcels, pay } = openShop()
   expect(await pay('declined')).toMatch(/^402/)
 
-  order.amount = 0
+  Object.assign(order, COUPON)
 
   expect(await pay(undefined, FREE)).toBe('200 succeeded')
   expect(parcels).toEqual(['free'])
@@ -56,7 +111,7 @@ test('a coupon does not complete an order whose card may have paid', async () =>
   provider.onPost = loseResponse
   await pay('ok')
 
-  order.amount = 0
+  Object.assign(order, COUPON)
 
   expect(await pay(undefined, FREE)).toBe('503 checking')
   expect(parcels).toEqual([])
@@ -68,7 +123,7 @@ test('a coupon ends the alert of a try that the provider did not process', async
   await pay('ok')
   expect(await listAlerts()).toHaveLength(1)
 
-  order.amount = 0
+  Object.assign(order, COUPON)
   await pay(undefined, FREE)
 
   expect(await listAlerts()).toEqual([])
@@ -76,7 +131,7 @@ test('a coupon ends the alert of a try that the provider did not process', async
 
 test('a page that shows the old price does not complete a free order', async () => {
   const { billing, order, pay } = openShop()
-  order.amount = 0
+  Object.assign(order, COUPON)
 
   expect(await pay('ok')).toBe('422 price-changed')
   expect(await listAllEntries(billing)).toEqual([])
@@ -84,7 +139,7 @@ test('a page that shows the old price does not complete a free order', async () 
 
 test('a free order that gets a price is neither charged nor shown as paid', async () => {
   const { order, pay, provider } = openShop()
-  order.amount = 0
+  Object.assign(order, COUPON)
   await pay(undefined, FREE)
 
   order.amount = 5000
@@ -97,7 +152,7 @@ test('a free order that was paid at another endpoint is not completed', async ()
   const first = openShop()
   await first.pay('ok')
   const { order, parcels, pay, readLog } = openShop({ journal: first.options.journal, baseUrl: 'https://other.test' })
-  order.amount = 0
+  Object.assign(order, COUPON)
 
   expect(await pay(undefined, FREE)).toBe('422 not-possible')
   expect(parcels).toEqual([])

@@ -187,6 +187,21 @@ describe('a try', () => {
     expect(await ask()).toBe('200 succeeded')
   })
 
+  test.each(['clf', 'iqd', 'isk', 'lyd', 'mga', 'ugx', 'uyi', 'uyw'])(
+    'at an old price in %s is not shown as paid',
+    async (currency) => {
+      const { order, pay, routes } = openShop({ anyCurrency: true })
+      Object.assign(order, { currency, paid: false })
+      await pay('ok', { currency })
+
+      order.amount = 9000
+      const response = await settled(routes.handle(new Request(`${CHARGES_URL}/${ORDER}`)))
+
+      expect(await response.json()).toEqual({ id: ORDER, status: 'failed', code: 'other-payment', currency, try: null })
+      expect(await pay('ok-2', { amount: 9000, currency, key: 'click-2' })).toBe('422 other-payment')
+    },
+  )
+
   test('is still known after pruning, and so is the payment', async () => {
     const { ask, billing, pay, provider } = openShop()
 

@@ -29,6 +29,9 @@ test('throws for a missing callback, another option, and a dialect that is not b
   expect(() => checkoutWebhook(openShop().billing, options)).toThrow('routes.refresh')
 })
 
+/** Razorpay shows refunds only in a second response. */
+const countRequestsOfLookUp = (name: string): number => (name === 'razorpay' ? 2 : 1)
+
 describe.each(NAMES)('%s', (name) => {
   const isMollie = name.startsWith('mollie')
 
@@ -44,7 +47,7 @@ describe.each(NAMES)('%s', (name) => {
       await advanceTime(MINUTE_MS)
       expect(await deliver()).toBe(200)
       expect(receipts).toHaveLength(1)
-      expect(provider.requests).toHaveLength(1)
+      expect(provider.requests).toHaveLength(countRequestsOfLookUp(name))
       expect(reports).toEqual([])
     })
 
@@ -67,7 +70,7 @@ describe.each(NAMES)('%s', (name) => {
       provider.pay()
       await advanceTime(2999)
       expect(await deliver()).toBe(503)
-      expect(provider.gets).toHaveLength(1)
+      expect(provider.gets).toHaveLength(countRequestsOfLookUp(name))
       expect(receipts).toEqual([])
       expect(reports).toEqual([])
 
@@ -241,7 +244,7 @@ describe.each(NAMES)('%s', (name) => {
       provider.refund(provider.latest, 4000)
       await advanceTime(10_000)
       expect(await deliver(event)).toBe(200)
-      expect(reports).toHaveLength(name === 'razorpay' ? 2 : 1)
+      expect(reports).toHaveLength(1)
     })
 
     test('is fetched once in 10 s', async () => {
@@ -249,10 +252,10 @@ describe.each(NAMES)('%s', (name) => {
       await deliver()
       await advanceTime(9999)
       expect(await deliver()).toBe(503)
-      expect(provider.gets).toHaveLength(1)
+      expect(provider.gets).toHaveLength(countRequestsOfLookUp(name))
       await advanceTime(1)
       expect(await deliver()).toBe(200)
-      expect(provider.gets).toHaveLength(2)
+      expect(provider.gets).toHaveLength(2 * countRequestsOfLookUp(name))
     })
 
     test('does not count toward the limit of 20 fetches', async () => {
@@ -427,7 +430,7 @@ describe.each(HOSTED)('a payment session at %s', (name) => {
     provider.pay(old)
     provider.requests.length = 0
     expect(await deliver()).toBe(200)
-    expect(provider.gets).toHaveLength(1)
+    expect(provider.gets).toHaveLength(countRequestsOfLookUp(name))
     expect(await deliver(makeUpEvent(name, old.id))).toBe(200)
     expect(reports).toEqual([])
     expect(receipts).toMatchObject([{ amount: 7000 }, { amount: 5000 }])

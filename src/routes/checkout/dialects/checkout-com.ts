@@ -4,6 +4,7 @@ import type { ApiResponse, ApiResult } from '../../../core/billing-api/dialects/
 import { apiDialect } from '../../../core/billing-api/dialects/api-dialect.ts'
 import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
+import { withReplayCheck } from './refunds.ts'
 import { assertOrderIdFits, assertProviderOptions, buildBody, buildUrl, requireToken, toPayment } from './shared.ts'
 import type { ProviderOptions } from './shared.ts'
 import { assertWholeHundredths } from './units.ts'
@@ -85,7 +86,7 @@ export function checkoutCom(options: ProviderOptions): Dialect {
     },
   })
 
-  return withWebhook(dialect, {
+  return withWebhook(withReplayCheck(dialect, statusPath, read), {
     event: { when: ['type', 'payment_captured'], idField: 'data.id', orderField: 'data.reference' },
     payment: { statusPath, read, orderField: 'reference', notFoundStatuses: [404] },
   })

@@ -5,6 +5,7 @@ import type { ApiResponse, ApiResult } from '../../../core/billing-api/dialects/
 import { apiDialect } from '../../../core/billing-api/dialects/api-dialect.ts'
 import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
+import { withReplayCheck } from './refunds.ts'
 import { assertProviderOptions, buildBody, buildUrl, requireToken, toPayment } from './shared.ts'
 import type { ProviderOptions } from './shared.ts'
 import { getDecimals, parseDecimalString, toDecimalString } from './units.ts'
@@ -116,14 +117,10 @@ export function mollie(options: MollieOptions): Dialect {
     },
   })
 
-  return withWebhook(dialect, {
+  const read = (response: ApiResponse): ApiResult | undefined => readPayment(response, cardTokens)
+  return withWebhook(withReplayCheck(dialect, statusPath, read), {
     event: { idField: 'id' },
-    payment: {
-      statusPath,
-      read: (response) => readPayment(response, cardTokens),
-      orderField: 'metadata.order_id',
-      notFoundStatuses: [404],
-    },
+    payment: { statusPath, read, orderField: 'metadata.order_id', notFoundStatuses: [404] },
   })
 }
 

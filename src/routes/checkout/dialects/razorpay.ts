@@ -3,6 +3,8 @@ import type { ApiResponse, ApiResult } from '../../../core/billing-api/dialects/
 import { apiDialect } from '../../../core/billing-api/dialects/api-dialect.ts'
 import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
+import { withRefundCheck } from './refunds.ts'
+import type { RefundRoute } from './refunds.ts'
 import { assertProviderOptions, buildBody, toPayment } from './shared.ts'
 import type { InPageOptions } from './shared.ts'
 import { assertWholeHundredths } from './units.ts'
@@ -10,13 +12,23 @@ import { assertWholeHundredths } from './units.ts'
 /** A bank can still authorize an attempt three days late (https://razorpay.com/docs/payments/payments/late-authorisation/). */
 const CAPTURE_WITHIN_MINUTES = 3 * 24 * 60
 
+/** An order stays `paid` after a refund. Only its payments show one (https://razorpay.com/docs/api/orders/fetch-payments). */
+const REFUNDS: RefundRoute = {
+  path: '/v1/orders/{id}/payments',
+  isRefunded({ items }: { items: readonly { status: string; captured?: boolean }[] }) {
+    // A partial refund leaves the status `captured` (https://razorpay.com/docs/payments/refunds/issue/). Razorpay itself
+    // refunds a second payment of a paid order, without a capture (https://razorpay.com/docs/payments/refunds/auto-refunds).
+    const hasRefund = items.some(({ status, captured }) => status === 'refunded' && captured !== false)
+    return hasRefund && !items.some(({ status }) => status === 'captured')
+  },
+}
+
 /**
  * The dialect for Razorpay's pop-up. The page's `state.data` has its `order_id`, `amount` and `currency`. Your order's ID is
  * sent as `notes.order_id`, and a receipt's `id` is that of Razorpay's order.
  *
- * An uncaptured payment looks unpaid, and a refunded one looks paid, so check Razorpay's dashboard before you refund an
- * unshipped order. In a WebView, Razorpay's `handler` does not run: pass Razorpay `redirect: true` and a
- * `callback_url`, and redirect the resulting POST to the order's page.
+ * An uncaptured payment looks unpaid. In a WebView, Razorpay's `handler` does not run: pass Razorpay `redirect: true` and
+ * a `callback_url`, and redirect the resulting POST to the order's page.
  *
  * @throws {InvalidInputError} an option is invalid
  * @example
@@ -57,13 +69,13 @@ export function razorpay(options: InPageOptions = {}): Dialect {
     },
   })
 
-  return withWebhook(dialect, {
+  return withWebhook(withRefundCheck(dialect, REFUNDS), {
     event: {
       when: ['event', 'order.paid'],
       idField: 'payload.order.entity.id',
       orderField: 'payload.order.entity.notes.order_id',
     },
-    payment: { statusPath, read, orderField: 'notes.order_id', notFoundStatuses: [400, 404] },
+    payment: { statusPath, read, orderField: 'notes.order_id', notFoundStatuses: [400, 404], refunds: REFUNDS },
   })
 }
 

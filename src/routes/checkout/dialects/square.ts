@@ -4,6 +4,7 @@ import type { ApiResponse, ApiResult } from '../../../core/billing-api/dialects/
 import { apiDialect } from '../../../core/billing-api/dialects/api-dialect.ts'
 import type { Dialect } from '../../../core/billing-api/dialect.ts'
 import { withWebhook } from '../webhook-source.ts'
+import { withReplayCheck } from './refunds.ts'
 import { assertOrderIdFits, assertProviderOptions, buildBody, requireToken, toPayment } from './shared.ts'
 import type { InPageOptions } from './shared.ts'
 
@@ -82,7 +83,7 @@ export function square(options: InPageOptions = {}): Dialect {
     },
   })
 
-  return withWebhook(dialect, {
+  return withWebhook(withReplayCheck(dialect, statusPath, read), {
     event: {
       when: ['data.object.payment.status', 'COMPLETED'],
       idField: 'data.object.payment.id',

@@ -170,6 +170,7 @@ describe('the amount that a payment has settled', () => {
     (act: Row[3]): Row[3] =>
     (provider) => (provider.capture(), act(provider))
   const payWith = (overrides: Record<string, unknown>) => payAnd((provider) => (provider.latest.overrides = overrides))
+  // refunds.test.ts has Razorpay's full refunds.
   const showingRefunds = NAMES.filter((name) => name !== 'razorpay')
 
   test.each<Row>([
