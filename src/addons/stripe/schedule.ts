@@ -6,6 +6,7 @@
  */
 import type { EntryNotes, JournalEntry } from '../../core/model/entry/entry.ts'
 import { DAY_MS, HOUR_MS, MINUTE_MS } from '../../core/util/time.ts'
+import { toNextVersion } from './order/state.ts'
 
 /** Owed work that has failed for longer loses its priority, so that it cannot starve the polls. */
 const MAX_PRIORITY_MS = 15 * MINUTE_MS
@@ -86,10 +87,16 @@ export function readSchedule(entry: JournalEntry, nowMs: number): Schedule {
 
 /** The next version of the entry, in which only the schedule differs. */
 export function withSchedule(entry: JournalEntry, times: Omit<Schedule, 'version'>): JournalEntry {
-  const version = entry.version + 1
+  const next = toNextVersion(entry)
   const dueAtMs = times.dueAtMs === Infinity ? null : times.dueAtMs
-  const notes: Notes = { ...entry.notes, schedule: { ...times, dueAtMs, version } }
-  return { ...entry, version, notes }
+  const notes: Notes = { ...entry.notes, schedule: { ...times, dueAtMs, version: next.version } }
+  return { ...next, notes }
+}
+
+/** The entry without its schedule, so that it is due now, and earlier failures no longer delay it. */
+export function withoutSchedule(entry: JournalEntry): JournalEntry {
+  const { schedule: _outdated, ...notes }: Notes = entry.notes ?? {}
+  return { ...entry, notes }
 }
 
 export function getPriority(schedule: Schedule, waiting: Waiting, nowMs: number): Priority {

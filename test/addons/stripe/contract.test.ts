@@ -627,6 +627,24 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
       expect(cancel_at).toEqual(items.data[0]?.current_period_end)
     })
 
+    test("an inline price is inactive, and missing from its product's inactive prices", async () => {
+      const { product } = await stripe.prices.create({ ...priceData, recurring: { interval: 'month' } })
+      const price_data = {
+        currency: 'usd',
+        unit_amount: 150,
+        product: product as string,
+        recurring: { interval: 'month' },
+      } as const
+      const items = [{ price_data }]
+      const subscription = await subscriptions.create({ customer: await newCustomer(), items, trial_period_days: 7 })
+
+      const inline = await stripe.prices.retrieve(subscription.items.data[0]?.price.id ?? '')
+      const inactive = await stripe.prices.list({ product: price_data.product, active: false })
+
+      expect(inline.active).toBe(false)
+      expect(inactive.data).toEqual([])
+    })
+
     test("has a price that can be read by ID, and in a session's line items", async () => {
       const id = await createPrice('year', 10_000)
       const expected = {

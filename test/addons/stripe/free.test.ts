@@ -11,9 +11,10 @@ import type { Shop } from './shop.ts'
 virtualTime()
 
 const free = { amount: 0, currency: 'eur' } as const
+const coupon = { ...free, free: true } as const
 
 async function takeFree(shop: Shop): Promise<Outcome> {
-  shop.orders.set('order-991', free)
+  shop.orders.set('order-991', coupon)
   return await settled(shop.newPage().charge(free, order))
 }
 
@@ -27,7 +28,7 @@ async function openCheck(shop: Shop): Promise<() => void> {
 test('completes a free order without a card or a request to Stripe, and runs onPaid once', async () => {
   const paid: unknown[] = []
   const shop = openShop({ backend: { onPaid: (_, payment) => void paid.push(payment) } })
-  const today = { ...free, createdAt: new Date() }
+  const today = { ...coupon, createdAt: new Date() }
   shop.orders.set('order-991', today)
 
   const outcomes = await settled(Promise.all([1, 2].map(async () => await shop.newPage().charge(free, order))))
@@ -36,6 +37,43 @@ test('completes a free order without a card or a request to Stripe, and runs onP
   expect(await settled(shop.payments.cancel('order-991'))).toBe('paid')
   expect(paid).toEqual([{ id: 'free', ...free }])
   expect(shop.stripe.ledger.requests).toEqual([])
+})
+
+test.each([undefined, null, false, 0, 'false'])('an order of 0 with free: %o stays payable', async (flag) => {
+  const shop = openShop()
+  shop.orders.set('order-991', { ...free, free: flag })
+
+  expect(await settled(shop.newPage().charge(free, order))).toMatchObject({ rejection: { code: 'not-possible' } })
+  expect(shop.told).toEqual([])
+  expect(shop.errors.map(String)).toEqual([expect.stringContaining('free: true')])
+
+  shop.orders.set('order-991', chairs)
+  await settled(shop.newPage().charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }, order))
+
+  expect(shop.stripe.ledger.charges).toHaveLength(1)
+  expect(shop.told).toEqual(['order-991'])
+})
+
+test('a completed free order stays paid without free', async () => {
+  const shop = openShop()
+  await takeFree(shop)
+
+  shop.orders.set('order-991', free)
+
+  expect(await settled(shop.newPage().charge(free, order))).toMatchObject({ status: 'succeeded' })
+  expect(shop.errors).toEqual([])
+})
+
+test('a click on an emptied cart cancels its 3-D Secure, as at any changed price, and ships nothing', async () => {
+  const shop = openShop()
+  const sayYes = await openCheck(shop)
+
+  shop.orders.set('order-991', free)
+  await settled(shop.newPage().charge(free, order))
+  sayYes()
+
+  expect(shop.stripe.ledger.charges).toEqual([])
+  expect(shop.told).toEqual([])
 })
 
 test('a worker completes a free order without using the saved card', async () => {

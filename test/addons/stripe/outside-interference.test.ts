@@ -42,16 +42,16 @@ const receiptOf = (shop: Shop): { readonly id: string; readonly status: string }
 /** Records evidence as support would, with the current version. */
 async function say(shop: Shop, evidence: EvidenceInput): Promise<void> {
   const { key = '' } = (await entryOf(shop)) ?? {}
-  const desk = createBillingClient({
+  const supportClient = createBillingClient({
     baseUrl: 'https://api.stripe.com',
     endpoint: 'stripe',
     scope: 'shop/test',
     journal: shop.journal,
     fetch: () => expect.fail('Support sends nothing.'),
   })
-  await settled(recordEvidence(desk, { key }, evidence))
+  await settled(recordEvidence(supportClient, { key }, evidence))
   const lookUp = (): { found: 'applied'; receipt: object } => ({ found: 'applied', receipt: receiptOf(shop) })
-  expect(await settled(reconcile(desk, lookUp))).toMatchObject({ total: 0 })
+  expect(await settled(reconcile(supportClient, lookUp))).toMatchObject({ total: 0 })
 }
 
 describe('support marks an order as not paid during 3-D Secure', () => {

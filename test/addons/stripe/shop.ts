@@ -5,7 +5,7 @@ import { backend, createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient } from 'billonce'
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import { stripePayments } from 'billonce/stripe'
-import type { Order, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
+import type { PageOrder, StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe, StripeOptions } from 'billonce/testing/stripe'
 import { advance } from '../../../src/core/model/entry/transitions.ts'
@@ -17,7 +17,7 @@ export const order = { operationId: 'order-991' } as const
 export interface Shop {
   readonly stripe: Stripe
   /** Orders by ID, with their current price. */
-  readonly orders: Map<string, Order>
+  readonly orders: Map<string, PageOrder>
   /** The order IDs passed to `onPaid`. */
   readonly told: string[]
   /** The calls of `onFailed`, as `id: code`. */
@@ -44,7 +44,7 @@ export function openShop(
 ): Shop {
   const stripe = createStripe(options.stripe)
   const journal = options.journal ?? memoryJournal()
-  const orders = new Map<string, Order>([[order.operationId, chairs]])
+  const orders = new Map<string, PageOrder>([[order.operationId, chairs]])
   const told: string[] = []
   const failed: string[] = []
   const errors: unknown[] = []

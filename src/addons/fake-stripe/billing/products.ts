@@ -30,7 +30,9 @@ export class Products {
   findPrice(id: string): ReturnType<typeof buildPrice> & { readonly active: boolean } {
     const price = this.catalog.prices.get(id)
     if (!price) throw notFound('price', id)
-    return { ...buildPrice(id, price, this.startedS), active: !this.catalog.archivedPrices.has(id) }
+    // https://docs.stripe.com/products-prices/manage-prices#create-an-inline-price
+    const active = !price.isInline && !this.catalog.archivedPrices.has(id)
+    return { ...buildPrice(id, price, this.startedS), active }
   }
 
   /** Stripe sends a price's `tiers` only if the request expands them. */

@@ -11,7 +11,7 @@ import type { StripeApi } from '../api/api.ts'
 import type { ReportError } from '../events.ts'
 import type { CallbackRunner } from '../callbacks/runner.ts'
 import type { Checker, CheckResult } from '../checker.ts'
-import { isCallbackRecord, upgradeOrder } from '../order/state.ts'
+import { isCallbackRecord } from '../order/state.ts'
 import { Pacer } from './pacer.ts'
 import type { PaymentsResumeSummary } from '../payments.ts'
 import { getPollOnlyPriority, getRetryDelayMs, getPriority, readSchedule, withSchedule } from '../schedule.ts'
@@ -260,7 +260,7 @@ function getDelayMs({ checker, entry }: Job, failingMs: number, nowMs: number): 
 /** @returns `false` if another process wrote first; `job.entry` then holds that process's version */
 async function store(job: Job, schedule: Omit<Schedule, 'version'>): Promise<boolean> {
   if (job.checker.canSchedule?.() === false) return true
-  const next = withSchedule(upgradeOrder(job.entry), schedule)
+  const next = withSchedule(job.entry, schedule)
   job.entry = await job.checker.journal.tryChange(job.entry, next)
   return job.entry === next
 }

@@ -5,6 +5,9 @@ import { formatIsoTime } from '../../../cli/output/format.ts'
 import type { Advice, Choice } from '../../../cli/explain/advice.ts'
 import { DO_NOT_CHARGE, DONE } from '../../../cli/explain/write.ts'
 
+/** The alerts that no ordinary write has. */
+export type StripeAlertReason = 'payment-failed' | 'refund-failed'
+
 type AdviceByReason = Readonly<Partial<Record<EntryAlert['reason'], Advice>>>
 
 export const DO_NOT_REFUND = 'Do not refund in another way.'
@@ -49,6 +52,14 @@ const FOR_ORDERS: AdviceByReason = {
 }
 
 const FOR_REFUNDS: AdviceByReason = {
+  'refund-failed': {
+    summary: 'The customer did not get this refund.',
+    checks: [
+      'Check in the Stripe Dashboard whether a later refund has replaced it.',
+      'If not, call payments.refund() with a new id, or return the money in another way.',
+    ],
+    choices: [DONE],
+  },
   unknown: {
     summary: 'Stripe may still make this refund, even if its Dashboard does not list it.',
     warning: DO_NOT_REFUND,
@@ -75,12 +86,30 @@ const FOR_REFUNDS: AdviceByReason = {
   },
 }
 
-export function adviseOnOrder({ reason }: EntryAlert): Advice | undefined {
-  return FOR_ORDERS[reason]
+const REFUNDED_BEFORE_ON_PAID: Advice = {
+  summary: 'The payment was fully refunded before onPaid had succeeded, so onPaid is skipped.',
+  checks: [
+    'Check in the Stripe Dashboard that the refund has not failed, and whether the order has another payment.',
+    'Check in your own data whether the order has shipped all the same.',
+  ],
+  choices: [
+    ['If the customer is still owed the goods, fulfill the order by hand. Then acknowledge the alert', 'acknowledge'],
+    [
+      'Otherwise, close the order in your own data, and release its stock. To buy again, the customer needs a new order ID. Then acknowledge the alert',
+      'acknowledge',
+    ],
+  ],
 }
 
-export function adviseOnRefund({ reason }: EntryAlert): Advice | undefined {
-  return FOR_REFUNDS[reason]
+export function adviseOnOrder(alert: EntryAlert): Advice | undefined {
+  const { reason, detail } = alert
+  if (reason === 'payment-failed') return adviseOnFailedPayment(alert)
+  if (reason === 'contradicted' && detail.startsWith('refunded ')) return REFUNDED_BEFORE_ON_PAID
+  return FOR_ORDERS[reason] ?? adviseOnCallback(alert)
+}
+
+export function adviseOnRefund(alert: EntryAlert): Advice | undefined {
+  return FOR_REFUNDS[alert.reason] ?? adviseOnCallback(alert)
 }
 
 export function adviseOnRenewal(alert: EntryAlert): Advice | undefined {
@@ -95,7 +124,7 @@ export function adviseOnRenewal(alert: EntryAlert): Advice | undefined {
         ],
       ],
     }
-  if (alert.reason !== 'undelivered') return undefined
+  if (alert.reason !== 'undelivered') return adviseOnCallback(alert)
 
   if (alert.detail === 'lost-events') {
     const since = `new Date('${formatIsoTime(alert.sinceMs)}')`
@@ -114,7 +143,12 @@ export function adviseOnRenewal(alert: EntryAlert): Advice | undefined {
   }
 }
 
-export function adviseOnFailedPayment({ detail }: EntryAlert): Advice {
+/** A client's handler raises `callback-due` too, and has its own advice. */
+function adviseOnCallback({ reason, detail }: EntryAlert): Advice | undefined {
+  return reason === 'callback-due' && detail !== 'onSettled' && detail !== 'no-handler' ? DUE_CALLBACK : undefined
+}
+
+function adviseOnFailedPayment({ detail }: EntryAlert): Advice {
   if (detail.startsWith('sub_'))
     return {
       summary: 'The first payment failed, but the subscription is still active.',
@@ -135,15 +169,6 @@ export function adviseOnFailedPayment({ detail }: EntryAlert): Advice {
       ['Otherwise, ask the customer to pay the same order again'],
     ],
   }
-}
-
-export const FAILED_REFUND: Advice = {
-  summary: 'The customer did not get this refund.',
-  checks: [
-    'Check in the Stripe Dashboard whether a later refund has replaced it.',
-    'If not, call payments.refund() with a new id, or return the money in another way.',
-  ],
-  choices: [DONE],
 }
 
 export const DUE_CALLBACK: Advice = {

@@ -1,18 +1,11 @@
 /** Explains the state of a Stripe order, from the journal or from the live payment intent. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { decodeRevision, FREE_PAYMENT_ID, isOrderEntry } from '../order/state.ts'
-import { CliError, EXIT, usageError } from '../../../cli/errors.ts'
+import { decodeRevision, findRefundedPaymentId, FREE_PAYMENT_ID, findPaid } from '../order/state.ts'
 import { escapeControls } from '../../../cli/output/format.ts'
 import type { Advice } from '../../../cli/explain/advice.ts'
 import { DUE_CALLBACK } from './alerts.ts'
+import type { LiveIntent } from './live-intent.ts'
 import { DO_NOT_CHARGE } from '../../../cli/explain/write.ts'
-
-/** A payment intent's status, as just fetched from Stripe. */
-export interface LiveIntent {
-  readonly status: string
-  /** The step that the customer has to take, or why the last card was declined. */
-  readonly detail: string | null
-}
 
 interface Explanation {
   readonly meaning: string
@@ -60,11 +53,6 @@ const BY_INTENT_STATUS: ReadonlyMap<string, readonly [string, Advice]> = new Map
   ['expired', ['this Checkout Session has ended without a payment', UNPAID]],
 ])
 
-/** Whether the order can get another payment after this entry is canceled or has ended. */
-export function isLeftPayable(entry: JournalEntry): boolean {
-  return entry.state === 'pending' || decodeRevision(entry).state.kind === 'ended'
-}
-
 export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanation {
   const { state, session, tries, failures, expiry, subscriptionId } = decodeRevision(entry)
 
@@ -80,6 +68,9 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
     }
   }
 
+  // Stripe's status stays `succeeded` after a refund, so `live` adds nothing.
+  if (findRefundedPaymentId(entry) !== undefined)
+    return { meaning: 'It was paid, and fully refunded before onPaid had succeeded.' }
   if (live) return describe('Stripe says now', live.status, live.detail)
   if ('payment' in state && state.payment) {
     const source = state.kind === 'overruled' ? 'Evidence said' : 'Stripe said'
@@ -116,63 +107,21 @@ export function explainOrder(entry: JournalEntry, live?: LiveIntent): Explanatio
   }
 }
 
-/**
- * Fetches an order's payment intent or Checkout Session from Stripe, with the key in `STRIPE_SECRET_KEY`. Returns
- * `undefined` if the journal has neither for the order.
- */
-export async function fetchIntentStatus(
-  entry: JournalEntry,
-  baseUrl = 'https://api.stripe.com/',
-): Promise<LiveIntent | undefined> {
-  if (!isOrderEntry(entry)) throw usageError('--ask-stripe is for orders of stripePayments, and this entry is not one.')
-
-  const { state } = decodeRevision(entry)
-  const id = (state.kind === 'open' ? state.intentId : 'payment' in state && state.payment?.id) || ''
-  if (!/^(?:pi|cs)_\w+$/.test(id)) return undefined
-
-  const object = await fetchObject(entry, baseUrl, id)
-  if (id.startsWith('pi_')) return toLiveIntent(object)
-  if (object.payment_status !== 'unpaid' && object.status === 'complete') return { status: 'succeeded', detail: null }
-  if (object.subscription) return { status: 'subscribed', detail: null }
-
-  const intent = object.payment_intent
-    ? toLiveIntent(await fetchObject(entry, baseUrl, object.payment_intent))
-    : undefined
-  if (intent && intent.status !== 'requires_payment_method' && intent.status !== 'canceled') return intent
-
-  const unproven = object.status === 'open' ? null : 'unless 3-D Secure is still running; payments.find() checks that'
-  return { status: object.status === 'open' ? 'open' : 'expired', detail: intent ? intent.detail : unproven }
+/** Finds the revision that has paid. An order counts as paid even while `onPaid` is still due. */
+export function findPaidRevision(revisions: readonly JournalEntry[]): JournalEntry | undefined {
+  return findPaid(revisions.map(decodeRevision))?.revision.entry
 }
 
-/** The fields of a payment intent or a Checkout Session that are shown. */
-interface StripeObject {
-  readonly id?: string
-  readonly status: string
-  readonly payment_status?: string
-  readonly payment_intent?: string | null
-  readonly subscription?: string | null
-  readonly next_action?: { readonly type?: string } | null
-  readonly last_payment_error?: { readonly code?: string; readonly decline_code?: string } | null
+/** Returns the ID of a Stripe payment that refers to this order, but does not count as the order's payment. */
+export function findUnexpectedPayment({ contradiction }: JournalEntry): string | undefined {
+  return contradiction?.receipt?.status === 'unexpected' ? contradiction.receipt.id : undefined
 }
 
-function toLiveIntent({ status, next_action: action, last_payment_error: error }: StripeObject): LiveIntent {
-  return { status, detail: action?.type ?? error?.decline_code ?? error?.code ?? null }
-}
+export function explainUnexpectedPayment(entry: JournalEntry): string | undefined {
+  const id = findUnexpectedPayment(entry)
+  if (!id) return undefined
 
-async function fetchObject(entry: JournalEntry, baseUrl: string, id: string): Promise<StripeObject> {
-  const key = process.env['STRIPE_SECRET_KEY']?.trim() ?? ''
-  if (!/^(?:[rs]k|rkcs)_\w+$/.test(key))
-    throw usageError('--ask-stripe needs STRIPE_SECRET_KEY: a key that may read payment intents, rk_… or sk_….')
-  const path = id.startsWith('cs_') ? 'checkout/sessions' : 'payment_intents'
-  const response = await fetch(`${baseUrl}v1/${path}/${encodeURIComponent(id)}`, {
-    headers: { ...entry.request.headers, authorization: `Bearer ${key}` },
-    redirect: 'manual',
-    signal: AbortSignal.timeout(10_000),
-  }).catch(() => undefined)
-  const object = Object(await response?.json().catch(() => undefined)) as StripeObject
-  if (object.id === id) return object
-  const why = response
-    ? `responded with ${response.status}. Check the account and mode of STRIPE_SECRET_KEY`
-    : 'did not respond'
-  throw new CliError(EXIT.attention, 'ERR_NO_ANSWER', `Stripe ${why}. The order may or may not be paid.`)
+  return id === findRefundedPaymentId(entry)
+    ? `The payment ${escapeControls(id)} is fully refunded, so onPaid is skipped.`
+    : `Stripe has a payment, ${escapeControls(id)}, that did not pay this order: the order was paid already, or the money went to another account.`
 }

@@ -29,10 +29,17 @@ export interface LagLimit {
 /**
  * Retrieves a PaymentIntent or a Checkout Session. If the PaymentIntent belongs to one of our sessions, this returns
  * the session, because the session is what we store and expire.
+ *
+ * @param onPaidSession called with the PaymentIntent of a session that Stripe shows as paid, just before it is retrieved
  */
-export async function retrieve(stripe: StripeApi, ref: IntentRef, limit?: LagLimit): Promise<Retrieved> {
+export async function retrieve(
+  stripe: StripeApi,
+  ref: IntentRef,
+  limit?: LagLimit,
+  onPaidSession?: (payment: IntentRef) => void,
+): Promise<Retrieved> {
   const { intentId: id, account } = ref
-  if (isSessionId(id)) return await retrieveSession(stripe, ref, limit)
+  if (isSessionId(id)) return await retrieveSession(stripe, ref, limit, onPaidSession)
   const intent = await stripe.retrieve(account, INTENTS_PATH, id, parseIntent)
   if (typeof intent === 'string' || intent.checkoutDigest === '') return intent
   const session = await findSession(stripe, intent, account)
@@ -45,12 +52,18 @@ export async function retrieve(stripe: StripeApi, ref: IntentRef, limit?: LagLim
   return await retrieveSession(stripe, { intentId: session.id, account })
 }
 
-async function retrieveSession(stripe: StripeApi, ref: IntentRef, limit?: LagLimit): Promise<Retrieved> {
+async function retrieveSession(
+  stripe: StripeApi,
+  ref: IntentRef,
+  limit?: LagLimit,
+  onPaidSession?: (payment: IntentRef) => void,
+): Promise<Retrieved> {
   const { account } = ref
   const parsed = await stripe.retrieve(account, SESSIONS_PATH, ref.intentId, parseSession)
   if (typeof parsed === 'string' || parsed.status === 'succeeded') return parsed
-  const { intentId, status, isSubscription } = parsed.session
+  const { intentId, status, isSubscription, isUnpaid } = parsed.session
   if (intentId !== undefined) {
+    if (!isUnpaid) onPaidSession?.({ intentId, account })
     const intent = await stripe.retrieve(account, INTENTS_PATH, intentId, parseIntent)
     return typeof intent === 'string' ? 'unclear' : applyIntents(parsed, [intent])
   }
