@@ -26,7 +26,13 @@ export type Call =
   | (Described & { readonly kind: 'revoke'; readonly grant: string; readonly amount: number | undefined })
   | (Described & { readonly kind: 'refund' })
   | (Described & { readonly kind: 'report'; readonly nr: number; readonly cost: number })
-  | (Described & { readonly kind: 'settle' | 'release' | 'close'; readonly nr: number; readonly cost: number })
+  | (Described & {
+      readonly kind: 'settle' | 'release' | 'close'
+      readonly nr: number
+      readonly cost: number
+      /** Set for a settlement that only makes up for one with an invalid cost. It does not replace a release. */
+      readonly isImplied?: boolean
+    })
   | { readonly kind: 'balance' }
 
 type CallOf<Kind> = Call & { readonly kind: Kind }
@@ -226,12 +232,14 @@ function report(draft: Draft, { operationId, nr, cost }: CallOf<'report'>, nowMs
   return true
 }
 
-function endHold(draft: Draft, { kind, operationId, nr, cost }: CallOf<'settle' | 'release' | 'close'>): HoldEnd {
+function endHold(draft: Draft, call: CallOf<'settle' | 'release' | 'close'>): HoldEnd {
+  const { kind, operationId, nr, cost, isImplied } = call
   const holds = listHolds(draft, operationId)
   const own = holds[nr]
   if (!own) throw new NotFoundError(`The ledger has no such hold. ${NOTHING_CHANGED}`)
   // Work that was done is billed, so a settlement also replaces a release or a close.
-  const earlier = holds.find(({ status }) => status === 'settled') ?? (kind === 'settle' ? undefined : own)
+  const earlier =
+    holds.find(({ status }) => status === 'settled') ?? (kind === 'settle' && !isImplied ? undefined : own)
   if (earlier && earlier.status !== 'open' && earlier.status !== 'timed-out')
     return { status: earlier.status, cost: sumLots(earlier.taken), balance: earlier.balance, isRepeat: true }
   const openNr = holds.findIndex(({ status }) => status === 'open')

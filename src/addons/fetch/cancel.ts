@@ -1,6 +1,6 @@
 /** Sends a request that cancels an earlier write and identifies it by its idempotency key, as Square's does. */
-import { applyEvidence } from '../../core/client/internals.ts'
 import type { ClientInternals } from '../../core/client/internals.ts'
+import { applyEvidence } from '../../core/feature-api.ts'
 import { BillingError } from '../../core/errors.ts'
 import { isDeliverable, isWindowOver } from '../../core/model/entry/entry.ts'
 import { advance } from '../../core/model/entry/transitions.ts'

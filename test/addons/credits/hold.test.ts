@@ -42,6 +42,20 @@ test('`await using` closes a hold at its last reported cost, and accepts any oth
   expect(await listEnds()).toEqual(['close 97'])
 })
 
+test('close does nothing on a result that is not held, which stays plain data', async () => {
+  const { other, account, hold, listEnds } = await setUp()
+
+  const inProgress = await other.hold(account, 8, job)
+  await inProgress.close()
+  await hold.settle(5)
+  const settled = await other.hold(account, 8, job)
+  await settled.close()
+
+  expect(inProgress.status).toBe('in-progress')
+  expect(Object.keys(settled)).toEqual(['status', 'cost'])
+  expect(await listEnds()).toEqual(['settle 95'])
+})
+
 test('close does nothing after a settlement, or after a release by another process', async () => {
   const settled = await setUp()
   await settled.hold.settle(5)
@@ -65,18 +79,49 @@ test("a hold's ID names that hold, and not a retry's", async () => {
   expect(await other.balance(account)).toMatchObject({ held: 0 })
 })
 
-test.each([-1, 0.5, Number.NaN])('after a cost of %s, close charges max', async (cost) => {
-  const { hold, listEnds } = await setUp()
-  const error = { name: 'InvalidInputError', field: 'cost', message: expect.stringContaining('took no credits') }
+const invalidCost = { name: 'InvalidInputError', field: 'cost', message: expect.stringContaining('took no credits') }
 
-  expect(() => hold.report(cost)).toThrow(expect.objectContaining(error))
+test.each([
+  [2.5, 3],
+  ['2.5', 3],
+  [0.04, 1],
+  [80.5, 8],
+  [-1, 8],
+  [Number.NaN, 8],
+  [undefined, 8],
+] as [number, number][])('after settle(%o), close settles at %i, and a retry pays nothing', async (cost, charged) => {
+  const { other, account, hold, listEnds } = await setUp()
 
   hold.report(1)
-  await expect(hold.settle(cost)).rejects.toMatchObject(error)
+  await expect(hold.settle(cost)).rejects.toMatchObject(invalidCost)
   expect(await listEnds()).toEqual([])
 
   await hold.close()
-  expect(await listEnds()).toEqual(['close 92'])
+  expect(await other.hold(account, 8, job)).toMatchObject({ status: 'settled' })
+  expect(await listEnds()).toEqual([`settle ${100 - charged}`])
+})
+
+test.each([
+  [2.5, 3],
+  [-1, 1],
+  [Number.NaN, 1],
+])('after report(%d), close charges %i instead of the whole hold', async (cost, charged) => {
+  const { hold, listEnds } = await setUp()
+  hold.report(1)
+
+  expect(() => hold.report(cost)).toThrow(expect.objectContaining(invalidCost))
+  await hold.close()
+
+  expect(await listEnds()).toEqual([`close ${100 - charged}`])
+})
+
+test('a valid cost replaces an invalid one', async () => {
+  const { hold, listEnds } = await setUp()
+  await expect(hold.settle(Number.NaN)).rejects.toMatchObject(invalidCost)
+
+  await hold.settle(0)
+
+  expect(await listEnds()).toEqual(['settle 100'])
 })
 
 test.each([
@@ -166,6 +211,15 @@ describe('track', () => {
     expect(await readAll(hold.track(createSource([1, 1.5, -2], 'close').stream, Number))).toHaveLength(3)
     expect(errors).toMatchObject([{ field: 'cost' }])
     expect(await listEnds()).toEqual(['settle 92'])
+  })
+
+  test('rounds up a fraction, and reports it', async () => {
+    const { hold, errors, listEnds } = await setUp()
+
+    await readAll(hold.track(createSource([0.5, 2.5], 'close').stream, Number))
+
+    expect(errors).toMatchObject([{ field: 'cost' }])
+    expect(await listEnds()).toEqual(['settle 97'])
   })
 
   test('survives a getCost that rejects', async () => {

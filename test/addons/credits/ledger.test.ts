@@ -79,6 +79,17 @@ test("goes by the database's clock", async () => {
   expect(await credits.grant('ada', 5, { operationId: 'plan', expiresAt })).toMatchObject({ status: 'granted' })
 })
 
+test('close() does not charge a hold that was released by its ID after an invalid cost', async () => {
+  const { credits } = setUp()
+  await credits.grant('ada', 100, id('pack'))
+  const hold = expectHeld(await credits.hold('ada', 10, id('job')))
+
+  await expect(hold.settle(undefined as never)).rejects.toThrow('cost')
+  await credits.release(hold.id)
+
+  expect(await hold.close()).toMatchObject({ status: 'released', balance: 100 })
+})
+
 test('takes values as databases return them', async () => {
   const { credits } = setUp()
   const grant = (operationId: string, amount: unknown, expiresAt: unknown) =>
@@ -93,7 +104,7 @@ test('takes values as databases return them', async () => {
   expect(await expectHeld(await credits.hold('ada', 8, id('a'))).settle('5' as never)).toMatchObject({ cost: 5 })
 
   const hold = expectHeld(await credits.hold('ada', 8n as never, id('b')))
-  expect(() => hold.report(-1)).toThrow('cost')
+  await expect(hold.settle(-1)).rejects.toThrow('cost')
   expect(await hold.close()).toMatchObject({ cost: 8, balance: 138 })
   expect((await credits.balance('ada')).nextExpiry).toEqual({ amount: 37, at: new Date('2099-01-01T00:00:00.123Z') })
 })

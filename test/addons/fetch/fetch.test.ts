@@ -23,7 +23,7 @@ function setUp(faults: readonly Fault[] = [], more: Partial<JournaledFetchOption
   const journal = memoryJournal()
   const api = stripeApi({ baseUrl: 'https://stripe.test' })
   const options = { api, scope: 'shop/test', credentials, journal, retry: { baseDelayMs: 0 }, fetch: stand.fetch }
-  const { fetch, billing } = journaledFetch({ ...options, ...more })
+  const { fetch, billing } = journaledFetch({ ...options, storedKeys: false, ...more })
   const events: BillingEvent[] = []
   billing.subscribe((event) => events.push(event))
   const sdkOn = (one: typeof fetch) =>
@@ -256,6 +256,27 @@ test('emits a passed-through event for each unprotected write, with IDs masked',
     { why: 'other-address' },
   ])
   expect(requests).toHaveLength(5)
+})
+
+test.each([undefined, 'true'])('throws at creation if storedKeys is %o', (storedKeys) => {
+  expect(() => setUp([], { storedKeys: storedKeys as never })).toThrow(expect.objectContaining({ field: 'storedKeys' }))
+})
+
+test('passes a random UUID key through with storedKeys: false', async () => {
+  const { pay, charges, events } = setUp([], { storedKeys: false })
+
+  await pay({}, { idempotencyKey: crypto.randomUUID() })
+
+  expect(charges).toHaveLength(1)
+  expect(events).toMatchObject([{ type: 'passed-through', why: 'made-up-key' }])
+})
+
+test("passes a key that Stripe's SDK has generated through, even with storedKeys: true", async () => {
+  const { stripe, events } = setUp([], { storedKeys: true })
+
+  await stripe.paymentIntents.create({ amount: 100, currency: 'eur' }, { maxNetworkRetries: 1 })
+
+  expect(events).toMatchObject([{ type: 'passed-through', why: 'made-up-key' }])
 })
 
 test('deduplicates a random UUID key with storedKeys: true', async () => {

@@ -28,7 +28,7 @@ function setUp(api: SdkApi) {
   }
   const credentials = { authorization: 'Bearer sk_test_1' }
   const options = { api, scope: 'shop/test', credentials, journal: memoryJournal(), fetch: provider }
-  const { fetch, billing } = journaledFetch(options)
+  const { fetch, billing } = journaledFetch({ ...options, storedKeys: false })
   const events: BillingEvent[] = []
   billing.subscribe((event) => events.push(event))
   return { effects, events, send: async (init: RequestInit) => (await fetch(`${baseUrl}/v1/refunds`, init)).status }

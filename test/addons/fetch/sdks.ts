@@ -18,7 +18,7 @@ const bearer = { authorization: 'Bearer sk_test_1' }
 
 function createJournaledFetch(api: ours.SdkApi, credentials: JournaledFetchOptions['credentials'], more: Overrides) {
   const options = { api, credentials, scope: 'shop/test', retry: { baseDelayMs: 20, maxAttempts: 10 }, ...more }
-  return { ...ours.journaledFetch(options), baseUrl: api.baseUrl }
+  return { ...ours.journaledFetch({ storedKeys: false, ...options }), baseUrl: api.baseUrl }
 }
 
 /** Redirects every request to the fake, for SDKs whose base URL is not configurable. */
