@@ -9,7 +9,8 @@ import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from
 virtualTime()
 afterEach(() => void vi.unstubAllGlobals())
 
-const retry = { reason: 'unknown', by: 'Ada', why: 'the period was locked', notSentElsewhere: true } as const
+const decision = { by: 'Ada', why: 'the period was locked', notSentElsewhere: true, unpaidError: '409' }
+const retry = { reason: 'unknown', ...decision } as const
 
 async function lockForFiveHours({ before, error = 'The period is locked' }: { before?: Fault; error?: string } = {}) {
   const world = setUp({ fakeApi: { faults: before ? [before] : [] } })
@@ -24,7 +25,7 @@ async function lockForFiveHours({ before, error = 'The period is locked' }: { be
   return world
 }
 
-test('notSentElsewhere sends a write whose every attempt got a bare 409, with its key', async () => {
+test('sends a write whose every attempt got a bare 409 with its key, if a person names that error', async () => {
   const { billing, fakeApi } = await lockForFiveHours()
   const [entry] = await listAllEntries(billing)
   expect(entry?.attemptsBegun, 'some attempts are no longer listed').toBeGreaterThan(entry?.attempts.length ?? Infinity)
@@ -47,6 +48,14 @@ test('does not send it if an attempt that is no longer listed has lost its respo
 test('does not send it in a retry of the charges with a named error', async () => {
   const { billing } = await lockForFiveHours()
   expect(await settled(retryAll(billing, { ...retry, unpaidError: 'tax_id_required' }))).toMatchObject({ total: 0 })
+})
+
+test('does not send it with notSentElsewhere alone, because a proxy may have repeated a request that was billed', async () => {
+  const { billing } = await lockForFiveHours()
+
+  const summary = await settled(retryAll(billing, { ...retry, unpaidError: undefined }))
+
+  expect(summary).toMatchObject({ total: 0, skipped: [{ obstacle: 'may-have-worked' }] })
 })
 
 test('does not send it if the 409 says that the key is used', async () => {
