@@ -29,8 +29,14 @@ test('finds the alerts of a promise in exports.default', async () => {
   expect(result).toMatchObject({ code: 1, stdout: expect.stringContaining('order-twice'), stderr: '' })
 })
 
-test('warns about an empty journal, and exits with 0', async () => {
+test('fails the check for alerts on an empty journal', async () => {
   const { code, stderr } = await run('module.exports = { journal }', ['alerts', '--json'], emptyPath)
+  expect(code).toBe(3)
+  expect(JSON.parse(stderr)).toMatchObject({ error: { message: expect.stringContaining('config module is empty') } })
+})
+
+test('warns about an empty journal in other commands, and exits with 0', async () => {
+  const { code, stderr } = await run('module.exports = { journal }', ['list', '--json'], emptyPath)
   expect(code).toBe(0)
   expect(jsonLines(stderr)).toEqual([{ warning: expect.stringContaining('config module is empty') }])
 })

@@ -117,6 +117,7 @@ async function addSdkRequests(sdkKeys: readonly string[]): Promise<void> {
     api: stripeApi(),
     scope: 'sdk/test',
     credentials,
+    storedKeys: true,
     journal,
     fetch: async () => Response.json({ error: { type: 'api_error' } }, { status: 502 }),
     retry: { maxAttempts: 1 },

@@ -21,6 +21,7 @@ test('`show`, `resume` and `retry` explain that only the application sends SDK r
       api: stripeApi(),
       scope: 'shop',
       credentials,
+      storedKeys: true,
       journal,
       fetch: provider,
       retry: { maxAttempts: 1 },
@@ -61,6 +62,7 @@ test.for([
     api: { ...adyenApi({ baseUrl: 'https://adyen.test' }), ...overrides },
     scope: 'shop',
     credentials,
+    storedKeys: true,
     journal,
     fetch: async () => Response.json({ pspReference: 'PSP1', resultCode }),
   })

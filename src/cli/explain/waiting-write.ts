@@ -1,4 +1,5 @@
 /** The advice for a write that `start()` or `resume()` will send. */
+import { isPausedForErrors, isUnanswered } from '#internal'
 import type { JournalEntry } from 'billonce/extend'
 import type { Advice, Choice } from './advice.ts'
 import { CHECK_QUEUE, describeOwedCheck, DO_NOT_CHARGE, isSdkWrite, LOOK_UP, RECORD_RESULT } from './write.ts'
@@ -6,6 +7,8 @@ import { describeUrlCheck } from './wrong-url.ts'
 
 /** What to do before the write is sent again, by the reason for which it waits. */
 const FIXES: Readonly<Record<string, string>> = {
+  unanswered:
+    'Fix the isOwed option, which has to return true or false within 10 s. A process that lacks it sends the charge without asking.',
   unauthorized: 'Fix or renew the API key in credentials, and check its permissions.',
   'no-credentials': 'Fix the credentials option, which has returned no credentials.',
   'other-login': 'Supply the credentials for the scope of this write.',
@@ -30,7 +33,7 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
   const owedCheck = describeOwedCheck(entry)
   const opening =
     entry.state === 'pending' || owedCheck ? 'Otherwise, deliver it as follows.' : 'Then deliver it as follows.'
-  const fix = FIXES[reason] ?? 'Check that a process runs start() or resume().'
+  const fix = FIXES[isUnanswered(entry) ? 'unanswered' : reason] ?? 'Check that a process runs start() or resume().'
   const send: Choice = isSdkWrite(entry)
     ? [`${opening} ${fix} Only your application sends SDK requests, so repeat the call with the same idempotency key`]
     : [`${opening} ${fix} To send the queue now`, 'resume']
@@ -57,11 +60,18 @@ export function adviseOnWaiting(entry: JournalEntry, reason: string): Advice {
   // `cancel` refuses a write that may have worked, and `evidence` one whose last attempt may still be running.
   const stop =
     'If it is not owed, stop your workers before you fix the cause, so that they do not send it. Wait two minutes, look it up at the billing API, and undo any effect there. Start the workers again after this step.'
+  // `resume` would wait for the end of the pause.
+  const isPaused = isPausedForErrors(entry)
+  const sendPaused: Choice = [`${opening} ${fix} Its retries are up to an hour apart. To send it now`, 'retry']
   return {
     summary:
       'It may have taken effect, and is retried with the same key until its key window (the time limit for safe retries) ends.',
     warning: DO_NOT_CHARGE,
     checks: [owedCheck, owedCheck !== false && stop, CHECK_QUEUE, describeUrlCheck(entry)],
-    choices: [owedCheck !== false && [ifNotOwedOrBilled, 'not-applied'], send],
+    choices: [
+      isPaused && ['If one of its attempts took effect, and you keep that payment', 'applied'],
+      owedCheck !== false && [ifNotOwedOrBilled, 'not-applied'],
+      isPaused ? sendPaused : send,
+    ],
   }
 }

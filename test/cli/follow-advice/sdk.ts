@@ -17,6 +17,7 @@ function openJob() {
     api: stripeApi(),
     scope: 'shop/test',
     credentials,
+    storedKeys: true,
     journal,
     retry,
     fetch: stripe.fetch,

@@ -46,7 +46,10 @@ async function openBackend() {
     },
     work: () => skipBackoff(shop.payments.resume()),
     rerunJob: async (): Promise<unknown> => told.length === 0 && (await charge(VISA)),
-    count: () => ({ billed: stripe.ledger.charges.length - stripe.ledger.refunds.length, shipped: told.length }),
+    count: () => ({
+      billed: stripe.ledger.charges.length - stripe.ledger.refunds.filter((made) => made.status !== 'failed').length,
+      shipped: told.length,
+    }),
   }
 }
 type Backend = Awaited<ReturnType<typeof openBackend>>
@@ -99,6 +102,12 @@ function payTwoSessions(price: 'plan' | 'chairs') {
     app.stripe.paySession(old, VISA, { ignoresExpiry: true })
     await app.sendWebhooks()
   }
+}
+
+async function refundBeforeOnPaid(app: Backend): Promise<void> {
+  app.stripe.paySession(await app.openSession('chairs'), VISA)
+  app.stripe.refund(getIntent(app))
+  await app.sendWebhooks()
 }
 
 /** A subscription renews while the backend is off. */
@@ -173,6 +182,28 @@ export const STRIPE_ROWS = defineRows(openBackend, [
   },
   { name: 'two Checkout Sessions', cause: payTwoSessions('chairs'), steps: [REFUND_SECOND], billed: 1 },
   { name: 'two subscriptions', cause: payTwoSessions('plan'), steps: [REFUND_SECOND], billed: 1 },
+  {
+    name: 'an order is refunded before onPaid',
+    cause: refundBeforeOnPaid,
+    steps: [{ alert: 'contradicted', choose: /^Otherwise, close the order in your own data/ }],
+    billed: 0,
+  },
+  {
+    name: 'the refund of an order that was held fails',
+    async cause(app) {
+      await refundBeforeOnPaid(app)
+      app.stripe.settleRefund(app.stripe.ledger.refunds[0]!.id, 'failed')
+    },
+    steps: [
+      {
+        alert: 'contradicted',
+        heed: /that the refund has not failed/,
+        choose: /^If the customer is still owed the goods, fulfill the order by hand/,
+        before: (app) => app.shop.told.push(ORDER),
+      },
+    ],
+    billed: 1,
+  },
   {
     name: 'onPaid throws',
     cause: (app) => (app.deploy({ onPaid: throwBug }), app.charge(VISA)),
