@@ -16,7 +16,16 @@ const CASES = [
 /** Empties queues of this length until it has taken `LONG` writes, and returns the microseconds for each. */
 function measure({ kind, lane }: (typeof CASES)[number], length: number): number {
   const attempts = lane === 'retry' ? 1 : 0
-  const fields = { ...TIMES, kind, attempts, weight: attempts, version: 1, customer: null, hasSendDeadline: false }
+  const fields = {
+    ...TIMES,
+    kind,
+    attempts,
+    weight: attempts,
+    version: 1,
+    subject: null,
+    customer: null,
+    hasSendDeadline: false,
+  }
   const queues = Array.from({ length: LONG / length }, () => new SendQueue())
   for (const queue of queues) {
     for (let row = 0; row < length; row += 1) queue.put(0, { key: `key-${row}`, entry: undefined, ...fields })
