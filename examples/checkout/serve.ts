@@ -128,7 +128,8 @@ class BackendProcess implements Backend {
 
   async start(environment: Readonly<Record<string, string>>): Promise<void> {
     this.#environment = environment
-    this.#child = fork(`${here}backend.ts`, { cwd: this.#folder, env: { ...process.env, ...environment } })
+    const env = { ...process.env, BILLONCE_JOURNAL: join(this.#folder, 'journal.sqlite'), ...environment }
+    this.#child = fork(`${here}backend.ts`, { cwd: this.#folder, env })
     const [url] = await once(this.#child, 'message')
     this.url = String(url)
   }

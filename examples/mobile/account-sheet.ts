@@ -2,7 +2,7 @@
 import { wakeClients } from 'billonce'
 import type { JournalHealth } from 'billonce/admin'
 import { requestPersistence } from 'billonce/stores/indexeddb'
-import { signIn, signOut } from './auth.ts'
+import { signIn } from './auth.ts'
 import { accounts } from './accounts.ts'
 import type { Account } from './accounts.ts'
 import { byId, element, setText } from './dom.ts'
@@ -20,8 +20,11 @@ export interface AccountSheet {
   requestPersistenceOnce(): Promise<void>
 }
 
-/** @param onChange called after a sign-in, a sign-out or a persistence request */
-export function setUpAccountSheet(onChange: () => Promise<void>): AccountSheet {
+/**
+ * @param onChange called after a sign-in, a sign-out or a persistence request
+ * @param signOut called when the user taps "Sign out"
+ */
+export function setUpAccountSheet(onChange: () => Promise<void>, signOut: () => Promise<void>): AccountSheet {
   const sheet = byId('account-sheet', HTMLDialogElement)
   const opener = byId('open-account', HTMLButtonElement)
   const install = byId('install', HTMLButtonElement)

@@ -2,6 +2,7 @@
 import { NotCancelableError } from 'billonce'
 import { retryRejected } from 'billonce/admin'
 import { setUpAccountSheet } from './account-sheet.ts'
+import { reportAlerts } from './alerts.ts'
 import { setUpDevPanel } from './dev-panel.ts'
 import { setUpVisitForm } from './visit-form.ts'
 import { byId, setText } from './dom.ts'
@@ -16,7 +17,10 @@ const bar = byId('bar', HTMLElement)
 const sendNow = byId('send-now', HTMLButtonElement)
 const devPanel = setUpDevPanel()
 const session = createSessionManager(show)
-const account = setUpAccountSheet(() => session.refresh())
+const account = setUpAccountSheet(
+  () => session.refresh(),
+  () => session.signOut(),
+)
 const list = setUpVisitList({ withdraw: (visit) => void withdraw(visit), sendAgain: (visit) => void sendAgain(visit) })
 const form = setUpVisitForm({
   async record(visit) {
@@ -107,5 +111,11 @@ for (const sheet of document.querySelectorAll('dialog')) {
 }
 
 void session.refresh()
+
+// Alerts stay in the journal, so the next report makes up for one that fails.
+const report = (): void => void reportAlerts().catch(() => {})
+report()
+setInterval(report, 3_600_000)
+
 // The service worker is optional. Without it, the app needs a network to open.
 navigator.serviceWorker?.register('./worker.js').catch(() => {})

@@ -6,8 +6,7 @@ import { createWaitingStore } from 'billonce/browser'
 import type { WaitingState } from 'billonce/browser'
 import { requestSync, resumeInWorker } from 'billonce/service-worker'
 import type { Account } from './accounts.ts'
-import { reportAlerts } from './alerts.ts'
-import { getSignedInAccount } from './auth.ts'
+import { getSignedInAccount, signOut } from './auth.ts'
 import { createBilling } from './billing.ts'
 import { coalesce } from './dom.ts'
 import { readHistory } from './history.ts'
@@ -36,6 +35,8 @@ export interface SessionManager {
   record(visit: NewVisit): Promise<void>
   /** Sends the waiting visits without their backoff. */
   sendNow(): Promise<void>
+  /** Sends the user's last visits, and then signs them out. */
+  signOut(): Promise<void>
 }
 
 /** @param show called after every change, with `undefined` if no user is signed in */
@@ -43,20 +44,14 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
   let current: Session | undefined
   let unsubscribe = (): void => {}
   let visits: readonly Visit[] = []
-
-  const report = (): void => {
-    // Alerts stay in the journal, so the next report makes up for one that fails.
-    if (current) reportAlerts(current.billing).catch(() => {})
-  }
-  setInterval(report, 3_600_000)
+  let isSigningOut = false
 
   const switchAccount = (account: Account | undefined): void => {
     if (account?.scope === current?.account.scope) return
     const previous = current?.billing
     unsubscribe()
     current = undefined
-    // Requests in flight finish and are stored. No new one starts for the previous account.
-    // Do not wait for them: on a dead network, the sign-out would take 30 seconds.
+    // If another tab has changed the account, the previous user's visits wait until that user is back.
     previous?.close().catch(() => {})
     if (!account) return
 
@@ -68,10 +63,18 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
 
     // Sends open visits now, and whenever the page wakes up or comes online.
     billing.start()
-    report()
   }
 
   const refresh = coalesce(async () => {
+    // This is a step of `refresh`, so that no other refresh reads from the closed client.
+    if (isSigningOut) {
+      isSigningOut = false
+      // Close while the user's token still works, because the user may never return. It takes three seconds at most.
+      await current?.billing.close()
+      switchAccount(undefined)
+      await signOut()
+    }
+
     switchAccount(await getSignedInAccount())
     if (!current) return show(undefined)
 
@@ -120,6 +123,10 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     },
     async sendNow() {
       await current?.billing.resume({ deadlineMs: 20_000 })
+    },
+    async signOut() {
+      isSigningOut = true
+      await refresh()
     },
   }
 }

@@ -11,6 +11,7 @@ const { fetch, billing } = journaledFetch({
   api: stripeApi({ baseUrl }),
   scope: 'shop/test',
   credentials: { authorization: `Bearer ${secretKey}` },
+  storedKeys: true, // every key comes from a stored ID, so a rerun sends the same key
 })
 
 const { hostname, port, protocol } = new URL(baseUrl)
@@ -23,7 +24,6 @@ const stripe = new Stripe(secretKey, {
 })
 
 console.log(`worker  sends ${refundId}`)
-// Keep the prefix. A bare UUID looks like the SDK's own random key and bypasses the journal, so it could refund twice.
 const idempotencyKey = `refund:${refundId}`
 const refund = await stripe.refunds.create({ payment_intent: paymentId, amount: 500 }, { idempotencyKey })
 console.log(`worker  ${refund.id} ${refund.status}`)

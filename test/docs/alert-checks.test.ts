@@ -21,6 +21,7 @@ test.for([
     process: { env: { CRON_SECRET: 's' } },
     request: new Request('https://shop.test', { headers: { authorization: 'Bearer s' } }),
   }
+  const onDevice = { indexedDbJournal: () => journal }
   const onCloudflare = {
     DurableObject: class {
       env = {}
@@ -31,7 +32,9 @@ test.for([
     durableObjectDriver() {},
   }
 
-  await settled(runBlock(page, marker, { billing, findAlerts, notifyTeam, ...onVercel, ...onCloudflare }, call))
+  await settled(
+    runBlock(page, marker, { billing, findAlerts, notifyTeam, ...onVercel, ...onDevice, ...onCloudflare }, call),
+  )
   await advanceTime(60_000)
 
   expect(notifyTeam.mock.calls).toEqual([[expect.stringContaining('The database cannot be reached')]])

@@ -18,7 +18,7 @@ import { installApp } from '../support/install-app.ts'
 import { bundleProgram } from '../support/node-program.ts'
 import { isOurServer, startPostgres } from '../support/postgres.ts'
 import { startRedis } from '../support/redis.ts'
-import { buildProgram, startReplica, USE_PG_BOSS } from './backend-replica.ts'
+import { buildProgram, INVOICES_TABLE, startReplica, USE_PG_BOSS } from './backend-replica.ts'
 
 interface Backend {
   program: string
@@ -68,6 +68,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
     }
   }
   await query('CREATE TABLE events (name text, id text)')
+  await query(INVOICES_TABLE)
 
   async function start() {
     const env = {
@@ -84,9 +85,19 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   const [first, second] = await Promise.all([start(), start()])
 
   let jobCount = 0
+  /** Inserts the new invoices, and queues a job for each order. */
   async function add(orders: readonly Order[]) {
+    await query(
+      `INSERT INTO invoices SELECT * FROM json_to_recordset($1) AS (id text, amount int, currency text, "paymentMethod" text)
+       ON CONFLICT DO NOTHING`,
+      JSON.stringify(orders),
+    )
     jobCount += orders.length
     expect(await second.run('add', orders)).toBeNull()
+  }
+
+  async function storeCard({ id, paymentMethod }: Order) {
+    await query('UPDATE invoices SET payment_method = $2, try_again = true WHERE id = $1', id, paymentMethod)
   }
 
   async function listOrders(event: 'shipped' | 'asked') {
@@ -121,7 +132,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
     expect(await second.stop('SIGTERM'), 'exit code').toBe(0)
   }
 
-  return { api, database, first, second, add, listOrders, buildBacklog, waitForJobs, expectBilledOnce }
+  return { api, database, first, second, add, storeCard, listOrders, buildBacklog, waitForJobs, expectBilledOnce }
 }
 
 async function playDatabaseOutage({ database, buildBacklog }: Awaited<ReturnType<typeof setUp>>) {
@@ -191,7 +202,7 @@ function testScenarios(backend: Backend) {
     const shop = await setUp(backend, context)
     const [paid, open, declined] = [createOrder(1000), createOrder(1001), createOrder(1002, 'pm_expired')] as const
     const firstCards = [paid, open, declined].map(({ amount }) => createOrder(amount, 'pm_declined'))
-    const secondCards = [paid, open, declined].map((order) => ({ ...order, tryAgain: true }))
+    const secondCards = [paid, open, declined]
 
     await shop.add(firstCards)
     await shop.waitForJobs()
@@ -199,6 +210,7 @@ function testScenarios(backend: Backend) {
     expect(await shop.second.run('check')).toBe('passed')
 
     shop.api.faults.add(status(502, { when: ({ body }) => body.includes(`"amount":${open.amount}`) }))
+    for (const order of secondCards) await shop.storeCard(order)
     for (const jobs of [secondCards, [...firstCards, ...secondCards]]) {
       await shop.add(jobs)
       await shop.waitForJobs()

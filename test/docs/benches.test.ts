@@ -22,7 +22,7 @@ const benches = readdirSync(folder)
 const timeout = 180_000
 
 test.concurrent.each(benches)('%s finishes with the correct result', { timeout, tags: 'long' }, async (name) => {
-  const env = { ...process.env, BENCH_SHORT: '1' }
+  const env = { ...process.env, NODE_ENV: undefined, BENCH_SHORT: '1' }
   // On failure, the error includes the benchmark's stderr.
   await promisify(execFile)(process.execPath, [...nodeArguments, join(folder, name)], { env, timeout: timeout - 5000 })
 })

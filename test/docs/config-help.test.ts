@@ -19,7 +19,8 @@ inlineSqliteThread()
 const APP_FILES = {
   'refund.js': `import { jsonWrite } from 'billonce'
     export const refund = jsonWrite({ kind: 'refund', path: 'v1/refunds' })`,
-  'handlers.js': `export const handlers = {
+  'billing-options.js': `export const isOwed = () => true
+  export const handlers = {
     charge: ({ status, operationId }) => status === 'succeeded' && shipOrder(operationId),
   }`,
 }

@@ -5,7 +5,7 @@ import { newDatabase } from '../support/postgres.ts'
 import { textOf } from './markdown.ts'
 
 test("a daily total's ID is the same in every time zone, unlike the date that pg returns", async () => {
-  const [, idSql] = /`(customer \|\| [^`]+)`/.exec(textOf('docs/guides/worker/backend.md')) ?? []
+  const [, idSql] = /`(customer \|\| [^`]+)`/.exec(textOf('docs/guides/worker/high-volume.md')) ?? []
   const server = await newDatabase()
   onTestFinished(() => server.stop())
   onTestFinished(() => void vi.unstubAllEnvs())

@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import type { EventSource } from 'billonce/inbox'
 import { checkServer } from 'billonce/testing'
-import { afterAll, expect, test } from 'vitest'
+import { afterAll, expect, test, vi } from 'vitest'
 import { removeTree } from '../support/files.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
@@ -22,7 +22,7 @@ async function run(text: string, change: (code: string) => string): Promise<unkn
 
 async function runSqliteExample() {
   return (await run('DatabaseSync', (code) => code.replace('shop.sqlite', ':memory:'))) as {
-    once: (account: string, key: string, body: string, work: () => object) => { status: number; answer: string }
+    once: (account: string, key: string | null, body: string, work: () => object) => { status: number; answer: string }
   }
 }
 
@@ -43,13 +43,22 @@ test('the SQLite example applies a request once', async () => {
   expect(effects).toBe(1)
 })
 
+test('the SQLite example responds with 425 to a request without a key', async () => {
+  using logged = vi.spyOn(console, 'error').mockImplementation(() => {})
+  const { once } = await runSqliteExample()
+
+  for (const key of [null, '']) expect(once('ada', key, '{}', () => expect.fail('It has billed.')).status).toBe(425)
+
+  expect(logged).toHaveBeenCalledTimes(2)
+})
+
 test('the SQLite example passes checkServer', async () => {
   const { once } = await runSqliteExample()
   let effects = 0
   const work = (): object => ({ balance: 100 - (effects += 1) })
   const fetch: typeof globalThis.fetch = async (url, init) => {
     const request = new Request(url, init)
-    const { status, answer } = once('ada', request.headers.get('Idempotency-Key') ?? '', await request.text(), work)
+    const { status, answer } = once('ada', request.headers.get('Idempotency-Key'), await request.text(), work)
     return new Response(answer, { status, headers: { 'content-type': 'application/json' } })
   }
 

@@ -3,7 +3,7 @@
  * directly, without a journal. Each guide's own test runs it with billonce, on a replica set.
  */
 // @module-tag full
-import * as nodeCrypto from 'node:crypto'
+import { createHash } from 'node:crypto'
 import { createRequire } from 'node:module'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest'
@@ -58,7 +58,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
     test("the cart's four writes wait for the flush", async () => {
       const { handlers, writes } = await runGuide<'checkout' | 'findOrder' | 'settle'>(version, {
         page: 'docs/guides/checkout/carts.md',
-        markers: ['const Cart', 'function checkout', 'function findOrder', 'function settle(', 'function settleCharge'],
+        markers: ['const Cart', 'function checkout(', 'function settle(', 'function settleCharge'],
         result: '{ checkout, findOrder, settle }',
       })
 
@@ -100,10 +100,12 @@ async function runGuide<Name extends string>(
     'billonce/checkout': { checkoutRoutes: returnLastArgument, checkoutWebhook: returnLastArgument, razorpay: noop },
     'billonce/stores/mongodb': { mongoJournal: noop },
     'billonce/stripe': { stripePayments: (options: object) => ({ ...options, cancel: () => 'canceled' }) },
-    'node:crypto': nodeCrypto,
     './shop': shop,
   }
-  const scope = { ...shop, require: (name: string) => modules[name], process: { env: { WEBHOOK_TOKEN: 'token' } } }
+  const require = (name: string) => modules[name]
+  // The cart's files are ES modules, whose imports come from the scope.
+  const imports = page.endsWith('carts.md') ? { mongoose, createHash } : {}
+  const scope = { ...shop, ...imports, require, process: { env: { WEBHOOK_TOKEN: 'token' } } }
   const handlers = await runBlock<Record<Name, Handler>>(page, markers, scope, result)
 
   const writes: string[] = []

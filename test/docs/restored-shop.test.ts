@@ -85,11 +85,12 @@ describe.runIf(isOurServer)('a day after a restore', () => {
     expect(await reopen()).toEqual([])
     await buy('2')
     await buy('4')
-    expect(await listPaid()).toEqual(['1', '2', '3', '5', '6', '7', '100006', '100007'])
+    expect(await listPaid()).toEqual(['1', '2', '3', '5', '7', '100006', '100007'])
     expect(fake.ledger.charges).toHaveLength(8)
     expect(shop.reviews).toEqual([])
-    expect(shop.errors).toEqual([])
-    expect(await billonce(['alerts'], { env: { BILLONCE_JOURNAL: shop.databaseUrl } })).toMatchObject({ code: 0 })
+    expect(shop.errors.map(String)).toEqual([expect.stringContaining('already fully refunded')])
+    const { stdout } = await billonce(['alerts', '--json'], { env: { BILLONCE_JOURNAL: shop.databaseUrl } })
+    expect(stdout.match(/"detail": ?"[^"]*"/g)).toEqual([expect.stringContaining(`refunded ${intents.refunded}`)])
   })
 
   test('otherwise it reports each payment without its order, and each order without its payment', async () => {
@@ -97,11 +98,10 @@ describe.runIf(isOurServer)('a day after a restore', () => {
 
     const findings = await reopen()
 
-    expect(await listPaid()).toEqual(['1', '3', '5', '6'])
+    expect(await listPaid()).toEqual(['1', '3', '5'])
     expect(fake.ledger.charges, 'the new orders 5 and 6 were not charged').toHaveLength(6)
     expect(findings.toSorted()).toEqual([
       'Order 5 is marked as paid without a payment',
-      'Order 6 is marked as paid without a payment',
       `Payment ${intents.late} for 2 has no paid order`,
       `Payment ${intents.lost} for 5 has no paid order`,
       `Payment ${intents.debit} for 7 has no paid order`,

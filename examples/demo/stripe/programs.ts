@@ -68,6 +68,7 @@ export const refunds: Record<Program, (payment: string) => Promise<Status>> = {
       api: stripeApi({ baseUrl: STRIPE_URL }),
       scope: 'demo/test',
       credentials: { authorization: 'Bearer sk_test_demo' },
+      storedKeys: true,
     })
     const status = await refund(payment, 'return-7', fetch)
     await billing.close()

@@ -1,7 +1,7 @@
 /** Runs the checkout example in Chromium, with its backend and the fake Stripe. */
 import { chromium } from 'playwright'
 import type { Browser, BrowserContext, BrowserContextOptions, Page } from 'playwright'
-import { afterAll, afterEach, beforeAll, expect } from 'vitest'
+import { afterAll, afterEach, beforeAll, expect, vi } from 'vitest'
 import { startShop } from '../../../examples/checkout/serve.ts'
 import type { RunningShop } from '../../../examples/checkout/serve.ts'
 import { chromiumArgs, findBrowser } from '../../support/browsers.ts'
@@ -16,6 +16,8 @@ const contexts: BrowserContext[] = []
 /** Starts the shop and the browser for a suite, and closes the tabs after each test. */
 export function setUpShop(): void {
   beforeAll(async () => {
+    // `./dev checkout` runs without NODE_ENV, and the backend's process inherits this one's.
+    vi.stubEnv('NODE_ENV', undefined)
     shop = await startShop()
     browser = await chromium.launch({ executablePath: found?.path ?? '', args: [...chromiumArgs] })
   }, 60_000)

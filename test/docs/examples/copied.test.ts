@@ -26,7 +26,10 @@ test.each(['after-a-crash', 'backend-worker', 'own-api', 'sdk-refund', 'shop'])(
   copy(name)
   const flags = nodeArguments.filter((flag) => !flag.startsWith('--conditions'))
 
-  const { status, output } = spawnSync(process.execPath, [...flags, `${name}/run.ts`], { cwd: project.path })
+  const { status, output } = spawnSync(process.execPath, [...flags, `${name}/run.ts`], {
+    cwd: project.path,
+    env: { ...process.env, NODE_ENV: undefined },
+  })
 
   expect(status, output.join('')).toBe(0)
 })

@@ -1,0 +1,33 @@
+/** The tables of the worker guide and the checkout guide, on PGlite, which also works in virtual time. */
+import { PGlite } from '@electric-sql/pglite'
+import { afterAll, beforeAll, beforeEach } from 'vitest'
+import { blocksOf, readFile } from './markdown.ts'
+
+const PAGES = ['docs/guides/worker/backend.md', 'docs/guides/checkout/browser-checkout.md']
+
+/** Each test starts with the open invoice `order-991` over $50, and an order with the same ID and price. */
+export function useInvoices() {
+  let pglite: PGlite
+  beforeAll(async () => {
+    pglite = new PGlite()
+    for (const { code } of blocksOf(PAGES.map(readFile).join('\n'), 'sql')) await pglite.exec(code)
+  }, 120_000)
+  beforeEach(async () => {
+    await pglite.exec(`TRUNCATE invoices, orders;
+      INSERT INTO invoices VALUES ('order-991', 5000, 'usd', 'pm_1');
+      INSERT INTO orders VALUES ('order-991', 5000, 'usd')`)
+  })
+  afterAll(() => pglite.close())
+
+  /** Like the method of `pg`. */
+  async function query(sql: string, values?: unknown[]) {
+    const { rows, affectedRows } = await pglite.query<Record<string, unknown>>(sql, values)
+    return { rows, rowCount: affectedRows || rows.length }
+  }
+  return {
+    pool: { query, end() {} },
+    /** @param columns such as `amount = 2500` */
+    updateInvoice: (columns: string) => query(`UPDATE invoices SET ${columns}`),
+    readInvoice: async () => (await query('SELECT * FROM invoices')).rows[0],
+  }
+}

@@ -1,0 +1,42 @@
+/** Runs the charge route of docs/guides/own-api/your-own-api.md against a server that charges and then throws. */
+import { apiDialect, memoryJournal } from 'billonce'
+import { expect, test, vi } from 'vitest'
+import { settled, virtualTime } from '../support/world.ts'
+import { createKillable } from './killable.ts'
+import { runBlock } from './run-block.ts'
+
+virtualTime()
+
+test("with the guide's lookUp, the card is charged once", async () => {
+  const chargedKeys: string[] = []
+  const fetch: typeof globalThis.fetch = async (input, init) => {
+    const { method, headers, url } = new Request(input, init)
+    if (method === 'POST') {
+      chargedKeys.push(headers.get('idempotency-key') ?? '')
+      return Response.json({ error: 'mail_failed' }, { status: 500 })
+    }
+
+    const isFound = url === `https://shop.example/api/payments/by-key/${chargedKeys[0]}`
+    const payment = { ref: 'pay_7', state: 'paid', total: 19.99, currency: 'usd' }
+    return isFound ? Response.json(payment) : new Response(null, { status: 404 })
+  }
+  const shipOrder = vi.fn()
+  const scope = {
+    ...createKillable(memoryJournal(), fetch),
+    apiDialect,
+    shipOrder,
+    process: { env: { BILLING_TOKEN: 'token' } },
+  }
+
+  const paying = runBlock(
+    'docs/guides/own-api/your-own-api.md',
+    ['const lookUp', 'function payOrder'],
+    scope,
+    "payOrder({ id: 'order-991', amount: 1999 }, 'tok_1')",
+    (code) => code.replace('  writes: {', 'lookUp, $&'),
+  )
+
+  expect(await settled(paying)).toMatchObject({ status: 'succeeded' })
+  expect(chargedKeys).toHaveLength(1)
+  expect(shipOrder).toHaveBeenCalledExactlyOnceWith('order-991')
+})
