@@ -47,7 +47,7 @@ describe.each(bundlersOfRun)('%s', (bundler) => {
     async (target, journal) => {
       const { files, modules, outside } = await samples.build(bundler, target)
       const stores = modules.flatMap(
-        (path) => /\/billonce\/dist\/core\/journal\/([\w-]+)(?:\/[\w-]+)?\.js$/.exec(path)?.[1] ?? [],
+        (path) => /\/billonce\/dist\/journals\/([\w-]+)(?:\/[\w-]+)?\.js$/.exec(path)?.[1] ?? [],
       )
 
       expect(new Set(stores.filter((name) => name.startsWith('default-')))).toEqual(new Set([DEFAULTS[journal]]))
@@ -132,7 +132,7 @@ describe('a bundle for Node', () => {
       const run = (...args: string[]): ChildProcess =>
         spawn(process.execPath, [join(app, basename(file)), ...args], {
           cwd: work,
-          env: { PATH: process.env['PATH'], NODE_NO_WARNINGS: '1' },
+          env: { PATH: process.env['PATH'], NODE_ENV: 'test', NODE_NO_WARNINGS: '1' },
           stdio: ['ignore', 'pipe', 'inherit'],
         })
 
@@ -162,7 +162,7 @@ describe('without a bundler', () => {
     writeFileSync(join(folder, name), program)
     return spawn(process.execPath, [join(folder, name)], {
       cwd: folder,
-      env: { PATH: process.env['PATH'] },
+      env: { PATH: process.env['PATH'], NODE_ENV: 'test' },
       stdio: ['ignore', 'pipe', 'pipe'],
     })
   }
@@ -247,7 +247,7 @@ describe('without a bundler', () => {
       writeFileSync(join(folder, 'render.mjs'), render(server.url))
       const program = spawn(process.execPath, [...flags, join(folder, 'render.mjs')], {
         cwd: folder,
-        env: { PATH: process.env['PATH'], NODE_NO_WARNINGS: '1' },
+        env: { PATH: process.env['PATH'], NODE_ENV: 'test', NODE_NO_WARNINGS: '1' },
         stdio: ['ignore', 'pipe', 'inherit'],
       })
 

@@ -115,7 +115,9 @@ test('every exported name is in the report', async () => {
   const file = program.getSourceFile(path)
   const all = checker.getExportsOfModule(checker.getSymbolAtLocation(file ?? expect.fail()) ?? expect.fail())
   const report = all.map((one, index) => {
-    const names = checker.getExportsOfModule(checker.getAliasedSymbol(one)).map((symbol) => linesOf(checker, symbol))
+    const names = checker
+      .getExportsOfModule(checker.getAliasedSymbol(one))
+      .map((symbol) => printExport(checker, symbol))
     return `# ${subpaths[index]?.replace('.', 'billonce')}\n\n${names.toSorted().join('\n')}\n`
   })
 
@@ -123,19 +125,34 @@ test('every exported name is in the report', async () => {
   await expect(report.join('\n')).toMatchFileSnapshot('api.txt')
 })
 
-/** Formats an export for the report: a function or value with its type, or an object type with its fields. */
-function linesOf(checker: ts.TypeChecker, exported: ts.Symbol): string {
+/**
+ * Formats an export for the report: a function or value with its type, an alias with its definition, or an object type
+ * with its fields.
+ */
+function printExport(checker: ts.TypeChecker, exported: ts.Symbol): string {
   const symbol = exported.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(exported) : exported
-  const textOf = (type: ts.Type): string =>
-    checker.typeToString(type, undefined, ts.TypeFormatFlags.NoTruncation).replaceAll(/import\("[^"]*"\)\./g, '')
+  const printType = (type: ts.Type, flags = ts.TypeFormatFlags.None): string =>
+    checker
+      .typeToString(type, undefined, ts.TypeFormatFlags.NoTruncation | flags)
+      .replaceAll(/import\("[^"]*"\)\./g, '')
+
   if (symbol.flags & (ts.SymbolFlags.Function | ts.SymbolFlags.Variable))
-    return `${exported.name}: ${textOf(checker.getTypeOfSymbol(symbol))}`
+    return `${exported.name}: ${printType(checker.getTypeOfSymbol(symbol))}`
+
   const type = checker.getDeclaredTypeOfSymbol(symbol)
-  if (!type.isClassOrInterface()) return `type ${exported.name} = ${textOf(type)}`
+  if (type.isUnion()) {
+    // Sorted, because the checker orders members by when it first saw them, which an unrelated change can alter.
+    const members = type.types.map((member) => `  | ${printType(member)}`).toSorted()
+    return [`type ${exported.name} =`, ...members].join('\n')
+  }
+
+  // Without `InTypeAlias`, the checker prints the alias's own name.
+  if (!type.isClassOrInterface()) return `type ${exported.name} = ${printType(type, ts.TypeFormatFlags.InTypeAlias)}`
+
   const fields = checker
     .getPropertiesOfType(type)
     .filter((field) => !field.name.startsWith('__@'))
-    .map((field) => `  ${field.name}: ${textOf(checker.getTypeOfSymbol(field))}`)
+    .map((field) => `  ${field.name}: ${printType(checker.getTypeOfSymbol(field))}`)
   return [`${type.isClass() ? 'class' : 'interface'} ${exported.name}`, ...fields].join('\n')
 }
 
