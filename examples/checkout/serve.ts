@@ -152,7 +152,7 @@ class BackendProcess implements Backend {
 function openOrders(folder: string) {
   const database = new DatabaseSync(join(folder, 'orders.sqlite'))
   database.exec(`PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 5000;
-    CREATE TABLE orders (id TEXT PRIMARY KEY, total INTEGER NOT NULL, paid INTEGER NOT NULL DEFAULT 0)`)
+    CREATE TABLE orders (id TEXT PRIMARY KEY, total INTEGER NOT NULL, paid INTEGER NOT NULL DEFAULT 0, paid_by TEXT)`)
   return {
     find(id: string): number | undefined {
       const order = database.prepare('SELECT total FROM orders WHERE id = ?').get(id)
