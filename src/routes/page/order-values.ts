@@ -1,5 +1,6 @@
 /** Reads the values of the user's `order` in the forms in which databases return them. */
 import { mustBe } from '../../core/errors.ts'
+import { readSqlBoolean } from '../../core/util/sql-boolean.ts'
 
 /** Returns a sentence for an error message if `parseAmount` has left a string, and otherwise `''`. */
 export function explainAmountString(amount: unknown): string {
@@ -8,17 +9,12 @@ export function explainAmountString(amount: unknown): string {
     : ''
 }
 
-/** SQLite and MySQL return `true` as 1. */
-export function isTrue(value: unknown): boolean {
-  return value === true || value === 1 || value === 1n
-}
-
 export const UNPRICED_ERROR =
   'amount is 0, as in an empty cart or before a price is set. To give the order away, let order() also return free: true.'
 
 /** Whether the amount is 0 although the shop has not called the order free. Once completed, it could never be paid. */
 export function isUnpriced(amount: number, free: unknown): boolean {
-  return amount === 0 && !isTrue(free)
+  return amount === 0 && !readSqlBoolean(free)
 }
 
 /**

@@ -205,7 +205,8 @@ describe('without an answer', () => {
   const FAILURES: Record<string, () => unknown> = {
     'an error': () => Promise.reject(new RangeError('postgres://ada:secret@db')),
     'a promise that hangs': never,
-    'a number': () => 0,
+    'a string': () => 'false',
+    'an amount': () => 5000,
     undefined: () => undefined,
   }
 
@@ -287,6 +288,23 @@ test('a process without the option still sends', async () => {
   await settled(anotherClient({ isOwed: undefined }).resume())
 
   expect(ledger.effects).toHaveLength(1)
+})
+
+test.each([
+  [1, 'succeeded'],
+  [1n, 'succeeded'],
+  [0, 'canceled'],
+  [0n, 'canceled'],
+])('reads %o as the boolean of SQLite or MySQL', async (answer, expected) => {
+  const { billing, isOwed, ledger } = setUpOwed()
+  isOwed.mockReturnValue(answer as never)
+  billing.start()
+
+  await billing.charge(coffee, queued)
+  await advanceTime(5 * MINUTE_MS)
+
+  expect(await billing.find(ref)).toMatchObject({ status: expected })
+  expect(ledger.effects).toHaveLength(Number(answer))
 })
 
 test('rejects an option that is not a function', () => {
