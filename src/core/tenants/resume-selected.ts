@@ -10,8 +10,9 @@ import { toHandlerSource } from './handler-source.ts'
 import { resumeScopes } from './resume-scopes.ts'
 import { ScopeClients } from './scope-clients.ts'
 import { Slots } from './slots.ts'
+import { WriteSlots } from './write-slots.ts'
 
-/** A write or look-up that takes longer is taken to hang, and gives up its slot. */
+/** A write or look-up that takes longer may hang, and gives up its slot. */
 const HUNG_AFTER_MS = 3000
 
 export interface ScopeSelection {
@@ -29,8 +30,11 @@ export interface ScopeSelection {
  */
 export function createSharedSlots(billing: BillingClient): SharedSlots {
   const { journal, settings } = getInternals(billing)
-  const create = (): Slots => new Slots(journal.clock, settings.throttle.maxConcurrency, HUNG_AFTER_MS)
-  return { writes: create(), lookUps: create() }
+  const { maxConcurrency } = settings.throttle
+  return {
+    writes: new WriteSlots(journal.clock, maxConcurrency, HUNG_AFTER_MS),
+    lookUps: new Slots(journal.clock, maxConcurrency, HUNG_AFTER_MS),
+  }
 }
 
 /**
