@@ -4,11 +4,12 @@
  * The default file, like any relative path, is in the working directory. A new release folder, a new container or cron's
  * home folder would start an empty journal. So it is only for trying billonce out, as is a disk that its host discards.
  */
+import { isDevelopment } from '../../core/development.ts'
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { markOpenFailure } from '../../core/journal/open-failure.ts'
 import { loadBuiltin } from '../process-owner.ts'
 import { TRIAL_MARK } from '../trial-mark.ts'
-import { findDiscardingHost, isDevelopment } from './ephemeral-disk.ts'
+import { findDiscardingHost } from './ephemeral-disk.ts'
 import { redactDatabaseUrl } from './location.ts'
 import type { ThreadSettings } from './protocol.ts'
 

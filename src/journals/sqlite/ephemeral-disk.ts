@@ -1,4 +1,5 @@
 /** Recognizes a journal on a host that lets a process write files, and discards them at the next deploy. */
+import { isDevelopment } from '../../core/development.ts'
 import { warnOnce } from '../../core/util/warn-once.ts'
 import { loadBuiltin } from '../process-owner.ts'
 import { redactDatabaseUrl } from './location.ts'
@@ -48,18 +49,6 @@ export function findDiscardingHost(path: string): Host | undefined {
   // A host's CI and its emulator for laptops set its variables too.
   if (!host || host === CONTAINER || TEST_JOURNAL.test(path) || isDevelopment()) return undefined
   return classifyDisk(path, host) === 'ephemeral' ? host : undefined
-}
-
-/** Whether this process is a developer's, or a test. An unset `NODE_ENV` says nothing, because many servers have none. */
-export function isDevelopment(): boolean {
-  const mode = process.env['NODE_ENV']
-  if (mode === 'production') return false
-  if (mode === 'development' || mode === 'test') return true
-
-  // Vitest and Jest set NODE_ENV, but node:test does not. `node --test` sets this variable for its child processes. A
-  // test file that runs without one shows only in Node's undocumented list of loaded modules.
-  const { moduleLoadList } = process as { moduleLoadList?: readonly string[] }
-  return process.env['NODE_TEST_CONTEXT'] !== undefined || moduleLoadList?.includes('NativeModule test') === true
 }
 
 /** For the journals that may start although they are at risk, such as a file that exists already. Never throws. */

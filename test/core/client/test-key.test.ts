@@ -36,6 +36,7 @@ describe.each([
   test.each([
     ['NODE_ENV', 'development'],
     ['NODE_ENV', 'test'],
+    ['NODE_TEST_CONTEXT', 'child-v8'],
     ['NEXT_PHASE', 'phase-production-build'],
   ])('accepts a test key in a live scope with %s=%s', (name, value) => {
     vi.stubEnv(name, value)
