@@ -90,7 +90,7 @@ const REFUNDED_BEFORE_ON_PAID: Advice = {
   summary: 'The payment was fully refunded before onPaid had succeeded, so onPaid is skipped.',
   checks: [
     'Check in the Stripe Dashboard that the refund has not failed, and whether the order has another payment.',
-    'Check in your own data whether the order has shipped all the same.',
+    'Check in your own data whether the order has shipped all the same, as when onPaid failed halfway or the journal was lost. If so, take back what it has handed out.',
   ],
   choices: [
     ['If the customer is still owed the goods, fulfill the order by hand. Then acknowledge the alert', 'acknowledge'],
