@@ -73,7 +73,7 @@ test('does not ask the function of another scope, which would cancel every charg
 test('alerts names isOwed if a charge waits for it', async () => {
   const { run, writeConfig, listCharged } = await setUp(429)
 
-  const resumed = await run('resume', ...writeConfig('shop/live', '() => 1'))
+  const resumed = await run('resume', ...writeConfig('shop/live', '() => undefined'))
 
   expect(resumed.code).toBe(1)
   expect(listCharged()).toEqual([])
