@@ -9,7 +9,10 @@ import { createBillingClient, defineWrite, memoryJournal, standard } from 'billo
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { deliverAll, findAlerts, listEntries, prune, retryAll } from 'billonce/admin'
 import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createTenants } from 'billonce/tenants'
+import type { TenantsOptions } from 'billonce/tenants'
 import { run } from '../src/cli/program.ts'
+import { forEachConcurrent } from '../src/core/async.ts'
 
 export type Step = keyof typeof STEPS
 
@@ -80,6 +83,19 @@ async function command(args: readonly string[], { lines = count, exitCode = 0 } 
   assert.equal(printed, lines)
 }
 
+/** The options of a worker whose handlers are slower than its API. */
+function createTenantOptions() {
+  const HANDLER_MS = 20
+  const handled = new Set<string>()
+  const options: TenantsOptions = {
+    baseUrl: 'https://api.test',
+    credentials: ({ scope }) => ({ scope, headers: {} }),
+    fetch: async () => Response.json({ id: `us_${(receipts += 1)}` }),
+    onSettled: { usage: (_, { scope }) => sleep(HANDLER_MS).then(() => handled.add(scope)) },
+  }
+  return { options, handled }
+}
+
 async function assertTooLarge(call: Promise<unknown>): Promise<void> {
   await assert.rejects(call, { name: 'InvalidInputError', message: /larger than 1 MB/ })
 }
@@ -135,6 +151,37 @@ const STEPS = {
   'fill with succeeded': () => fill(() => Response.json({ id: `us_${(receipts += 1)}` }), 'succeeded'),
   'fill with rejected': () => fill(() => Response.json({ error: 'unknown_meter' }, { status: 400 }), 'rejected'),
   'fill with unknown': () => fill(() => Response.json({ id: 'us_1', quantity: 2 }), 'unknown'),
+
+  async 'fill with pending in many scopes'() {
+    const journal = sqliteJournal({ path })
+    const credentials = (): Promise<never> => Promise.reject(new Error('Signed out.'))
+    const tenants = createTenants({ ...createTenantOptions().options, journal, credentials })
+    const scopes = Array.from({ length: count }, (_, index) => `org_${index}`)
+
+    await forEachConcurrent(scopes, 100, (scope) => tenants.client(scope).recordUsage(usage, { operationId: 'job-1' }))
+
+    writeFileSync(`${path}.keys`, '')
+    await tenants.close()
+    await journal.close()
+  },
+
+  async 'resume, a scope for each write'() {
+    const { options, handled } = createTenantOptions()
+    Object.assign(globalThis, { tenantOptions: options })
+    writeFileSync(`${path}.mjs`, 'export default globalThis.tenantOptions')
+
+    await command(['resume', '--config', `${path}.mjs`], { lines: 1 })
+
+    assert.equal(handled.size, count)
+  },
+
+  async 'tenants.resume(), a scope for each write'() {
+    const { options, handled } = createTenantOptions()
+
+    await createTenants({ ...options, journal: sqliteJournal({ path }) }).resume()
+
+    assert.equal(handled.size, count)
+  },
 
   list: () => command(['list', '--limit', String(count)]),
   'list all but one': () => command(['list', '--limit', String(count - 1)], { lines: count - 1 }),

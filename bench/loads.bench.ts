@@ -8,6 +8,8 @@ const HEAP_MB = 256
 const MANY_WRITES = { count: sized(1000, 2), bodyBytes: 100 }
 /** Ten times as many do not fit into the heap. */
 const LARGE_WRITES = { count: sized(30, 2), bodyBytes: 900_000 }
+/** The clients of ten times as many do not fit into the heap. */
+const MANY_SCOPES = sized(2000, 2)
 
 const BULK_STEPS: readonly Pick<Load, 'step' | 'given'>[] = [
   { step: 'burst' },
@@ -46,6 +48,11 @@ try {
     for (const step of BULK_STEPS) rows.push(await compareSizes({ ...step, ...size }))
     tables.push({ title: `${size.count} writes of ${size.bodyBytes} bytes`, head, rows })
   }
+
+  const rows = []
+  for (const step of ['resume, a scope for each write', 'tenants.resume(), a scope for each write'] as const)
+    rows.push(await compareSizes({ step, given: 'pending in many scopes', count: MANY_SCOPES, bodyBytes: 100 }))
+  tables.push({ title: `${MANY_SCOPES} scopes`, head, rows })
 
   const file = await compareSizes({ step: 'file in the parameters', count: 2_000_000, bodyBytes: 0 })
   tables.push({ title: 'A Buffer of 2 MB, and 100,000 rows', head, rows: [file] })

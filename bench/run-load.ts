@@ -11,7 +11,7 @@ import type { LoadOptions, Step } from './loads-child.ts'
 export interface Load {
   readonly step: Step
   /** The state of the writes that are in the journal when the step begins. Without it, the journal is empty. */
-  readonly given?: 'succeeded' | 'rejected' | 'unknown' | undefined
+  readonly given?: 'succeeded' | 'rejected' | 'unknown' | 'pending in many scopes' | undefined
   readonly count: number
   readonly bodyBytes: number
 }

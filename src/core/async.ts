@@ -67,3 +67,17 @@ export async function forEachConcurrent<T>(
   }
   await Promise.all(running)
 }
+
+export interface Deferred<T = void> {
+  readonly promise: Promise<T>
+  readonly resolve: (value: T) => void
+}
+
+/** Like `Promise.withResolvers`, which Safari lacks before 17.4. */
+export function createDeferred<T = void>(): Deferred<T> {
+  let resolve!: (value: T) => void
+  const promise = new Promise<T>((resolvePromise) => {
+    resolve = resolvePromise
+  })
+  return { promise, resolve }
+}

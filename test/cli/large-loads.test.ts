@@ -34,3 +34,14 @@ test('a call with a file of 20 MB, or a million rows, throws instead of exhausti
 
   await larger.run({ step: 'file in the parameters', count: 20_000_000, bodyBytes: 0 }).finally(() => larger.close())
 })
+
+test(
+  'a pass over 4,000 scopes fits into a heap of 64 MB, although their clients do not',
+  { tags: 'long' },
+  async () => {
+    const smaller = new LoadRunner(64)
+    const load = { given: 'pending in many scopes', count: 4000, bodyBytes: 10 } as const
+
+    await smaller.run({ ...load, step: 'tenants.resume(), a scope for each write' }).finally(() => smaller.close())
+  },
+)

@@ -1,5 +1,7 @@
 /** The state of one run of an `onSettled` handler, which calls, passes and `start()` wait for. */
 import { runDetached } from '#async-context'
+import { createDeferred } from '../async.ts'
+import type { Deferred } from '../async.ts'
 import type { RunInContext } from '../async-context-none.ts'
 import type { OperationIdentity } from '../model/operation/key.ts'
 
@@ -33,18 +35,4 @@ export class Run {
 
 export function toOperationKey({ scope, kind, subject, operationId }: OperationIdentity): string {
   return JSON.stringify([scope, kind, subject, operationId])
-}
-
-interface Deferred<T = void> {
-  readonly promise: Promise<T>
-  readonly resolve: (value: T) => void
-}
-
-/** Like `Promise.withResolvers`, which Safari lacks before 17.4. */
-export function createDeferred<T = void>(): Deferred<T> {
-  let resolve!: (value: T) => void
-  const promise = new Promise<T>((resolvePromise) => {
-    resolve = resolvePromise
-  })
-  return { promise, resolve }
 }

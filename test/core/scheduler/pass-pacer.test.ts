@@ -194,6 +194,14 @@ describe('at a rate limit', { tags: 'full' }, () => {
     expect(server.rejections).toBeLessThan(succeeded)
   })
 
+  test('that they share, each of 100 tenants tests it with one write', async () => {
+    const { openTenants, server, store } = setUpServer(createWindow(100, 10_000))
+    for (let tenant = 0; tenant < 100; tenant += 1) await store(10, `org_${tenant}`, tenant * 10 + 1)
+
+    expect(await settled(openTenants().resume({ timeLimitMs: 9000 }))).toMatchObject({ succeeded: 100 })
+    expect(server.rejections, 'half of the 900 events that wait').toBeLessThan(450)
+  })
+
   test('a tenant that has given up goes on when another gets through', async () => {
     const opensAtMs = Date.now() + 25_000
     const { openTenants, store } = setUpServer((event) =>
