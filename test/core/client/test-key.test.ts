@@ -33,6 +33,10 @@ describe.each([
     expect(start).toThrow(expect.objectContaining({ message: expect.not.stringContaining('4711') }))
   })
 
+  test("rejects an organization's test key", () => {
+    expect(() => create('shop/live', 'sk_org_test_1')).toThrow('has a test key')
+  })
+
   test.each([
     ['NODE_ENV', 'development'],
     ['NODE_ENV', 'test'],
@@ -55,12 +59,12 @@ describe.each([
   })
 })
 
-test.each(['Bearer rk_test_1', 'Bearer sk_sbox_1', `Basic ${btoa('rzp_test_1:secret')}`])(
+test.each(['Bearer rk_test_1', 'Bearer sk_org_test_1', 'Bearer sk_sbox_1', `Basic ${btoa('rzp_test_1:secret')}`])(
   'recognizes the test key in %s',
   (authorization) => expect(() => createClient('shop/live', authorization)).toThrow('has a test key'),
 )
 
-test.each([`Basic ${btoa('rzp_live_1:secret')}`, 'Basic not*base64', 'Bearer task_test_1'])(
+test.each([`Basic ${btoa('rzp_live_1:secret')}`, 'Basic not*base64', 'Bearer sk_org_live_1', 'Bearer task_test_1'])(
   'does not take %s for a test key',
   (authorization) => expect(() => createClient('shop/live', authorization)).not.toThrow(),
 )
