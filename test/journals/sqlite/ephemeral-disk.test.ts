@@ -23,6 +23,7 @@ const HOSTS = [
   ['Fly.io', 'FLY_MACHINE_ID', true],
   ['Cloud Run', 'K_SERVICE', false],
   ['Cloud Run', 'CLOUD_RUN_JOB', false],
+  ['Cloud Run', 'CLOUD_RUN_WORKER_POOL', false],
   ['Vercel', 'VERCEL_REGION', false],
   ['AWS Lambda', 'AWS_LAMBDA_FUNCTION_NAME', false],
 ] as const
@@ -181,6 +182,35 @@ describe('a client of a real API', () => {
     await expect(charge('journal.sqlite', 'http://127.0.0.1:4000')).rejects.toThrow(variable)
 
     expect(fs.readdirSync(folder)).toEqual(['mount'])
+  })
+
+  // A persistent disk that is mounted at /tmp looks the same, and is rejected too.
+  test.for(HOSTS.filter(([name]) => name !== 'Railway' && name !== 'Fly.io'))(
+    'creates no journal in a /tmp with a device of its own on %s, by %s',
+    async ([name, variable]) => {
+      vi.stubEnv(variable, 'true')
+      mount(EXT4, { alsoAt: ['/tmp'] })
+
+      await expect(charge('mount/journal.sqlite')).rejects.toThrow(`${name} discards`)
+
+      expect(fs.readdirSync(join(folder, 'mount'))).toEqual([])
+    },
+  )
+
+  test.for(['RAILWAY_ENVIRONMENT_ID', 'FLY_MACHINE_ID'])('starts on a volume at /tmp with %s', async (variable) => {
+    vi.stubEnv(variable, 'true')
+    mount(EXT4, { alsoAt: ['/tmp'] })
+
+    expect(await charge('mount/journal.sqlite')).toBe(1)
+  })
+
+  test("only warns about a journal that was already in Render's /tmp", async () => {
+    await open('mount/journal.sqlite')
+    vi.stubEnv('RENDER', 'true')
+    mount(EXT4, { alsoAt: ['/tmp'] })
+
+    expect(await charge('mount/journal.sqlite')).toBe(1)
+    expect(warnings).toEqual([expect.stringContaining('outside /tmp')])
   })
 
   test('rejects a journal that a health check has created there first', async () => {
