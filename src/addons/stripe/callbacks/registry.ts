@@ -1,11 +1,23 @@
 /**
  * Records which callbacks the processes of a scope have. Without the record, a support script that has no `onPaid`
- * would mark a payment as done, and the merchant's `onPaid` would never run for that payment.
+ * would mark a payment as done, and the merchant's `onPaid` would never run for that payment. The record also says
+ * whether the scope has ever made a refund.
  */
 import type { Journal } from '../../../core/journal/journal.ts'
 import type { JournalEntry } from '../../../core/model/entry/entry.ts'
 import { REGISTRY_ENDPOINT } from '../entry.ts'
 import { encodeRecord, loadRecord, openEndpoint, trySave } from '../records.ts'
+
+/**
+ * Listed among the callbacks once the scope has made a refund, because no index could find a settled refund. Older
+ * releases keep the name, but never add it. While it is missing, only `onRefundFailed` starts the check for late
+ * failures.
+ */
+export const HAS_REFUNDED = 'refund'
+
+export function decodeNames({ expected: { callbacks } }: JournalEntry): readonly string[] | undefined {
+  return Array.isArray(callbacks) ? callbacks.map(String) : undefined
+}
 
 export class CallbackRegistry {
   readonly #journal: Journal
@@ -19,13 +31,13 @@ export class CallbackRegistry {
     this.#own = own
   }
 
-  /** Adds this process's callbacks to the record. Once they are recorded, this does not touch the journal. */
-  async register(): Promise<void> {
-    const isRecorded = (): boolean => this.#own.every((name) => this.#recorded.includes(name))
+  /** Records names, by default this process's callbacks. Once they are recorded, this does not touch the journal. */
+  async register(names: readonly string[] = this.#own): Promise<void> {
+    const isRecorded = (): boolean => names.every((name) => this.#recorded.includes(name))
     while (!isRecorded()) {
       const entry = await this.#read()
       if (isRecorded()) return
-      const callbacks = [...new Set([...this.#recorded, ...this.#own])]
+      const callbacks = [...new Set([...this.#recorded, ...names])]
       if (await trySave(this.#journal, entry, encodeRecord(entry, { callbacks }))) this.#recorded = callbacks
     }
   }
@@ -43,8 +55,7 @@ export class CallbackRegistry {
 
   async #read(): Promise<JournalEntry> {
     const entry = await loadRecord(this.#journal, 'callbacks')
-    const { callbacks } = entry.expected
-    if (Array.isArray(callbacks)) this.#recorded = callbacks.map(String)
+    this.#recorded = decodeNames(entry) ?? this.#recorded
     return entry
   }
 }
