@@ -53,6 +53,23 @@ export function decideOrderState(revisions: readonly JournalEntry[]): OrderState
   return open ? { kind: 'open', entry: open } : { kind: 'unpaid' }
 }
 
+/**
+ * The response to a try that cannot be sent, because the order has a try at another provider or an earlier `baseUrl`.
+ * This client cannot look that one up, so the page gets a "no" only if no money moves without the customer.
+ *
+ * @param revisions those of all endpoints
+ */
+export function answerOtherEndpoint(revisions: readonly JournalEntry[], digest: string): PageAnswer {
+  const state = decideOrderState(revisions)
+  if (state.kind === 'paid') return answerPaid(state.entry)
+  if (state.kind === 'unpaid') return NOT_POSSIBLE
+
+  // After `baseUrl` has changed, the open try may be this very click, which the customer can still complete.
+  const { entry } = state
+  const waitsForCustomer = entry.state === 'accepted' && entry.progress === 'requires_action' && !entry.contradiction
+  return waitsForCustomer && !isRevisionForTry(entry, digest) ? NOT_POSSIBLE : CHECKING
+}
+
 export function hasPrice(entry: JournalEntry, price: Price): boolean {
   return isSamePrice(readRequestedAmounts(entry), price)
 }

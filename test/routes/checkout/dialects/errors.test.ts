@@ -330,7 +330,7 @@ describe('a change of provider', () => {
   const STEPS = '"Change your provider" in docs/production/moving.md'
 
   test.each([
-    ['URL', {}, '500 internal'],
+    ['URL', {}, NOT_POSSIBLE],
     ['name', { endpoint: 'payments' }, '200 requires_action'],
   ])('in the same scope sends nothing and logs the steps, with an endpoint by %s', async (_by, client, page) => {
     const old = openShopAt('checkoutCom', { client })
