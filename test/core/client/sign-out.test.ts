@@ -4,8 +4,8 @@ import type { BillingClient, BillingClientOptions } from 'billonce'
 import { meter } from 'billonce/meter'
 import { stall, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
-import { afterEach, beforeEach, expect, test, vi } from 'vitest'
-import { advanceTime, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
+import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { advanceTime, coffee, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
 import { interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
@@ -103,6 +103,60 @@ test('returns after three seconds while a retry hangs, unless withinMs is longer
   }
 
   expect(tookMs).toEqual([3000, 10_000])
+})
+
+describe('a payment in flight', () => {
+  function openShop(faults: Fault[], latencyMs: number) {
+    const shipped: string[] = []
+    const world = setUp({
+      fakeApi: { faults, latencyMs },
+      client: { onSettled: { charge: ({ status }) => void shipped.push(status) } },
+    })
+    const pay = () => world.billing.charge(coffee, { operationId: 'order-1' }).catch(() => undefined)
+    return { ...world, shipped, pay, ledger: world.fakeApi.ledger }
+  }
+  const ref = { kind: 'charge', operationId: 'order-1' }
+
+  test('keeps its receipt if it takes five seconds', async () => {
+    const { anotherClient, billing, ledger, pay } = openShop([], 5000)
+    const paying = pay()
+    await advanceTime(100)
+
+    expect(await signOut(billing)).toBe(3000)
+    await settled(paying)
+    await advanceTime(5000)
+
+    expect(await anotherClient().find(ref)).toMatchObject({ status: 'succeeded' })
+    expect(ledger.requests).toHaveLength(1)
+  })
+
+  test('is aborted if withinMs says so', async () => {
+    const { anotherClient, billing, pay } = openShop([], 5000)
+    void pay()
+    await advanceTime(100)
+
+    await signOut(billing, { withinMs: 3000 })
+    await advanceTime(5000)
+
+    expect(await anotherClient().find(ref)).toMatchObject({ status: 'unknown' })
+  })
+
+  test("that hangs delays the next client's retry until its timeout, and is billed once", async () => {
+    const { anotherClient, billing, ledger, pay, shipped } = openShop([stall({ afterEffect: true, request: 1 })], 100)
+    void pay()
+    await advanceTime(1000)
+    await signOut(billing)
+
+    const remounted = anotherClient()
+    remounted.start()
+    await advanceTime(20_000)
+    expect(shipped, 'while the request hangs').toEqual([])
+
+    await advanceTime(20_000)
+    expect(shipped).toEqual(['succeeded'])
+    expect(ledger.effects).toHaveLength(1)
+    await signOut(remounted)
+  })
 })
 
 test('does not lose a backlog without keys to a server that fails', async () => {
