@@ -166,7 +166,13 @@ export function testCustomerFilter(createPlace: CreatePlace): void {
   test("lists one customer's entries, also after pruning", async () => {
     const [journal] = await openTwice(createPlace)
     const { fetch } = createFakeApi()
-    const billing = createBillingClient({ baseUrl: 'https://billing.test', scope: 'shop/customers', journal, fetch })
+    const billing = createBillingClient({
+      baseUrl: 'https://billing.test',
+      scope: 'shop/customers',
+      credentials: {},
+      journal,
+      fetch,
+    })
     onTestFinished(() => billing.close())
     for (const customer of ['cus_1', 'cus_10', undefined]) {
       const options = { operationId: customer ?? 'guest' }

@@ -178,7 +178,7 @@ describe('without a bundler', () => {
        require('billonce/stores/indexeddb')
        require('billonce/testing/server')
        const journal = sqliteJournal({ path: 'journal.sqlite' })
-       const billing = createBillingClient({ baseUrl: ${JSON.stringify(server.url)}, scope: 'org_42/test', journal })
+       const billing = createBillingClient({ baseUrl: ${JSON.stringify(server.url)}, scope: 'org_42/test', credentials: {}, journal })
        billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-1' }).then(async (outcome) => {
          await billing.close()
          await journal.close()
@@ -213,7 +213,7 @@ describe('without a bundler', () => {
     const seen = () => ({ listeners: process.eventNames().length, resources: process.getActiveResourcesInfo().sort().join() })
     const before = seen()
     const { createBillingClient } = await import('billonce')
-    const billing = createBillingClient({ baseUrl: ${JSON.stringify(baseUrl)}, scope: 'org_42/test' })
+    const billing = createBillingClient({ baseUrl: ${JSON.stringify(baseUrl)}, scope: 'org_42/test', credentials: {} })
     billing.subscribe(() => {})
     const after = seen()
     const answer = {

@@ -5,7 +5,12 @@ import { expect, test } from 'vitest'
 
 async function payOrder(): Promise<FakeApi> {
   const fakeApi = createFakeApi()
-  const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop', fetch: fakeApi.fetch })
+  const billing = createBillingClient({
+    baseUrl: 'https://api.test',
+    scope: 'shop',
+    credentials: {},
+    fetch: fakeApi.fetch,
+  })
   await billing.charge({ amount: 5000, currency: 'usd' }, { operationId: 'order-1' })
   return fakeApi
 }

@@ -8,6 +8,7 @@ test.each(['xcg', 'zwg', 'sle'])('charges in %s', async (currency) => {
   const billing = createBillingClient({
     baseUrl: 'https://billing.test',
     scope: 'shop/test',
+    credentials: {},
     journal: memoryJournal(),
     fetch,
   })
