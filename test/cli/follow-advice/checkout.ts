@@ -87,6 +87,14 @@ export const CHECKOUT_ROWS = defineRows(openCheckout, [
     billed: 1,
   },
   {
+    name: 'a checkout, charged and refunded',
+    cause: payDuring(failAfterwards(502), DAY_MS),
+    steps: [
+      { ...unpaid('unknown'), choose: /you have refunded all of it/, before: ({ provider }) => provider.refund() },
+    ],
+    billed: 1,
+  },
+  {
     name: 'a checkout with a wrong API key',
     cause: payDuring(respondWith(401), HOUR_MS),
     steps: [{ alert: 'rejected', choose: /^When that is done/, after: payAgain }],

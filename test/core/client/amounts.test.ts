@@ -1,10 +1,12 @@
 /** Amounts, quantities and event times reach the server exactly as given, or are rejected. */
-import { InvalidInputError, jsonWrite, standard } from 'billonce'
+import { apiDialect, InvalidInputError, jsonWrite, standard } from 'billonce'
 import type { ChargeParams, CreditsParams, UsageParams } from 'billonce'
+import { prune } from 'billonce/admin'
 import { status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
+import { DAY_MS } from '../../../src/core/util/time.ts'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
-import { BASE_URL, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
+import { advanceTime, BASE_URL, SCOPE, setUp, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()
 
@@ -28,6 +30,45 @@ test.each([
 
   expect(outcome).toMatchObject({ status: 'succeeded', receipt: { amount, currency } })
   expect(fakeApi.ledger.requests[0]?.body).toBe(expectedBody)
+})
+
+describe("a charge's outcome", () => {
+  const price = { amount: 1999, currency: 'USD' }
+  const inDollars = apiDialect({
+    name: 'shop',
+    key: { header: 'Idempotency-Key' },
+    writes: {
+      charge: {
+        body: ({ amount, currency }) => ({ amount: amount / 100, currency: currency.toLowerCase() }),
+        read: ({ status }) => ({ status: status === 200 ? 'succeeded' : 'rejected' }),
+      },
+    },
+  })
+
+  test.each([
+    [200, 'succeeded'],
+    [402, 'rejected'],
+  ])('has the price of the call after a %i, in its handler and after pruning too', async (code, result) => {
+    const charge = vi.fn()
+    const { billing } = setUp({
+      fakeApi: { faults: [status(code, { body: {} })] },
+      client: { dialect: inDollars, onSettled: { charge } },
+    })
+    const expected = { status: result, ...price }
+
+    expect(await settled(billing.charge(price, order))).toMatchObject(expected)
+    expect(charge.mock.calls[0]?.[0]).toMatchObject(expected)
+
+    await advanceTime(100 * DAY_MS)
+    expect(await settled(prune(billing))).toMatchObject({ bodies: 1 })
+    expect(await billing.find({ kind: 'charge', ...order })).toMatchObject(expected)
+  })
+
+  test('is the only one with a price', async () => {
+    const outcome = await settled(setUp().billing.consumeCredits({ amount: 5 }, order))
+
+    expect(outcome).not.toHaveProperty('amount')
+  })
 })
 
 test('rejects an unknown or malformed currency', async () => {

@@ -30,6 +30,8 @@ const base = (attempts: number): object => ({
   kind: 'charge',
   operationId: 'order-991',
   revision: 1,
+  amount: 5000,
+  currency: 'usd',
   attempts,
   source: 'receiver',
   durable: true,

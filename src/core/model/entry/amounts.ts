@@ -1,6 +1,7 @@
 /** Reads what an entry's call asked to bill, also after pruning. */
 import type { JournalEntry } from './entry.ts'
 import { isJsonObject } from '../../util/json.ts'
+import type { JsonObject } from '../../util/json.ts'
 import { parseReceived } from '../../util/parse-json.ts'
 
 /** What an operation bills. A field is `null` if the write has no such parameter. */
@@ -25,10 +26,34 @@ export function readRequestedAmounts(entry: JournalEntry): Amounts {
   return { amount: read('amount'), currency: read('currency')?.toString() ?? null, quantity: read('quantity') }
 }
 
+/** @inline */
+export interface Price {
+  /** In minor units. */
+  readonly amount: number
+  /** As you passed it. */
+  readonly currency: string
+}
+
+/** What a charge asks for. Returns `undefined` for another kind of write, or if its dialect stores no price. */
+export function readPrice(entry: JournalEntry): Price | undefined {
+  if (entry.kind !== 'charge') return undefined
+
+  const [amount = null, currency = null] = ['amount', 'currency'].map(createFieldReader(entry))
+  return amount === null || currency === null ? undefined : { amount: Number(amount), currency: String(currency) }
+}
+
 export function createFieldReader({ expected, request }: JournalEntry): (name: string) => number | string | null {
-  // The call's own values come first, because a dialect may put the amount into the body in another unit.
-  const sources = [expected, parseReceived(request.body ?? '{}'), expected[PRUNED]].filter(isJsonObject)
-  return (name) =>
-    sources.map((source) => source[name]).find((value) => typeof value === 'number' || typeof value === 'string') ??
-    null
+  let others: JsonObject[] | undefined
+
+  return (name) => {
+    // The call's own values come first, because a dialect may put the amount into the body in another unit.
+    if (isScalar(expected[name])) return expected[name]
+
+    others ??= [parseReceived(request.body ?? '{}'), expected[PRUNED]].filter(isJsonObject)
+    return others.map((source) => source[name]).find(isScalar) ?? null
+  }
+}
+
+function isScalar(value: unknown): value is number | string {
+  return typeof value === 'number' || typeof value === 'string'
 }
