@@ -16,6 +16,9 @@ export class QuestionSlots {
   readonly #slots: Slots
   /** In monotonic time. An answer clears it. */
   #silentSinceMs: number | undefined
+  /** Questions are numbered in the order in which they begin. */
+  #lastBegun = 0
+  #lastAnswered = 0
 
   /** @param concurrency that of one scope */
   constructor(clock: Clock, concurrency: number) {
@@ -29,12 +32,22 @@ export class QuestionSlots {
 
   /** @param ask rejects if it gets no answer */
   async run(ask: () => Promise<boolean>): Promise<boolean> {
-    const answer = await this.#slots.run(ask, () => {
+    let number = 0
+    const begin = (): Promise<boolean> => {
+      number = this.#lastBegun += 1
+      return ask()
+    }
+
+    const answer = await this.#slots.run(begin, () => {
+      // If a later question has been answered, this one does not wait in the pool's queue. Its own database may hang.
+      if (number < this.#lastAnswered) return false
+
       const nowMs = this.#clock.monotonicMs()
       this.#silentSinceMs ??= nowMs
       return nowMs < this.#silentSinceMs + MAX_SILENCE_MS
     })
 
+    this.#lastAnswered = Math.max(this.#lastAnswered, number)
     this.#silentSinceMs = undefined
     return answer
   }

@@ -99,6 +99,18 @@ test('a function that hangs for 100 tenants holds up their usage for only a few 
   await settled(resuming)
 })
 
+test('a function that hangs for a third of the tenants holds up no other tenant', async () => {
+  const { tenants, ledger } = await setUp({ scopes: 150, charges: 1200, hasUsage: true }, ({ scope }) =>
+    Number(scope.slice('org_'.length)) % 3 === 0 ? never() : wait(5),
+  )
+
+  const resuming = tenants.resume()
+  await advanceTime(8000)
+
+  expect(ledger.effects.filter(({ kind }) => kind === 'charge')).toHaveLength(800)
+  await settled(resuming)
+})
+
 test("a call's retry does not wait behind the questions of a pass", async () => {
   const isOwed = vi.fn<IsOwed>(({ scope }) => wait(scope === 'shop' ? 5 : 2500))
   const { tenants, fakeApi } = await setUp({ scopes: 40, charges: 320 }, isOwed)
