@@ -76,6 +76,20 @@ test('does not trust a look-up whose path could find another payment', async () 
   expect(results).toEqual([])
 })
 
+test("does not take the first card's failure for that of the second", async () => {
+  const byOrder: StandardLookUp = { path: ({ operationId }) => `v1/orders/${operationId}` }
+  const { billing, results, server } = openShop(finds('declined'), byOrder)
+  await settled(billing.charge(coffee, order))
+  await advanceTime(10 * MINUTE_MS)
+  expect(results, 'the first card').toEqual(['rejected'])
+
+  server.posts = 0
+  await settled(billing.charge({ ...coffee, paymentMethod: 'pm_2' }, { ...order, tryAgain: true }))
+  await advanceTime(2 * HOUR_MS)
+
+  expect(await billing.find({ kind: 'charge', ...order })).toMatchObject({ revision: 2, status: 'unknown' })
+})
+
 test('does not take a decline for final while the first request may still be running', async () => {
   let status = 'declined'
   const { billing, results } = openShop(() => finds(status)())
