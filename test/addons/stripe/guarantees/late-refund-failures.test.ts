@@ -144,6 +144,20 @@ describe.skipIf(!hasReleases())('beside the previous release', { tags: 'full' },
     expect(await listAlerts(shop)).toEqual(['refund-failed'])
   })
 
+  test.each<Options>([{}, { onReversed() {} }, { onSubscription() {} }])(
+    "finds the failure of that release's refund at once with onRefundFailed, beside %o",
+    async (options) => {
+      const shop = await openPaidShop()
+      await refund({ payments: await createPrevious(shop) })
+      failFirstRefund(shop)
+      vi.advanceTimersByTime(DAY_MS)
+
+      await runCron(shop, HOUR_MS, { ...options, onRefundFailed() {} })
+
+      expect(await listAlerts(shop)).toEqual(['refund-failed'])
+    },
+  )
+
   test("finds the failure of that release's refund only after the next refund", async () => {
     const shop = await openPaidShop()
     await refund({ payments: await createPrevious(shop) })
