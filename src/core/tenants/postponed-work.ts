@@ -16,7 +16,7 @@ import { Stagger } from './stagger.ts'
 
 export class PostponedWork {
   /** The counts of the look-ups that were postponed, by scope. They are `undefined` until the scope's turn has ended. */
-  readonly lookUps = new Map<string, ResumeSummary['lookUps']>()
+  readonly lookUps: Map<string, ResumeSummary['lookUps']> = new Map()
   /** Visits the scopes only as fast as their handlers get slots. */
   readonly handlerSource: ScanSource
   /** The scopes whose handlers have had to wait for a visit, and must not be postponed again. */
