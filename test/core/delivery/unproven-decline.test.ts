@@ -103,7 +103,7 @@ test('does not take a decline for final while the first request may still be run
   expect(results).toEqual(['succeeded'])
 })
 
-test('lets the next card pay after the look-up has shown a decline, even if it hides an earlier payment', async () => {
+test('lets the next card pay after the look-up has shown a decline', async () => {
   const { billing, server } = openShop(finds('declined'))
   await settled(billing.charge(coffee, order))
   await advanceTime(10 * MINUTE_MS)
