@@ -10,6 +10,7 @@ import { DAY_MS } from '../core/util/time.ts'
  * - `contradicted`: two results contradict each other. If `detail` is `refunded pi_…`, a Stripe order's payment was
  *   fully refunded before `onPaid` had succeeded, so that callback is skipped.
  * - `paid-twice`: two revisions of one operation took effect.
+ * - `not-owed`: a charge has succeeded, but its invoice was closed or repriced meanwhile. `detail` is the payment's ID.
  * - `unknown`: it may have taken effect, here or from another device, and nothing more is sent. That includes an
  *   `accepted` write that was reported with another amount (`receipt-differs`), whose look-ups keep failing or are
  *   not understood (`look-up-failed`), or whose dialect has none (`no-look-up`).
@@ -24,16 +25,19 @@ import { DAY_MS } from '../core/util/time.ts'
  *   `sendBeforeMs`, by default an hour for a charge, or 23 hours if a server has queued it.
  * - `refund-failed`: the customer did not get a refund.
  * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result. Or a
- *   subscription, an invoice or Stripe's list of events could not be read.
+ *   subscription, an invoice or Stripe's list of events could not be read. Or an open invoice cannot be charged, and
+ *   `detail` is `no-card` or `zero-amount`.
  * - `callback-due`: a handler of `onSettled`, a callback of `stripePayments` such as `onPaid`, or its `grants` has not
  *   succeeded. Or a grant waits for a price that `grants.prices` lacks, and `detail` is `unlisted price_…`. Or a charge
- *   or a spend of credits has succeeded after its call had ended, and `detail` is `no-handler`.
+ *   or a spend of credits has succeeded after its call had ended, and `detail` is `no-handler`. With `invoices`, `detail`
+ *   is the function that has failed, `invalid-invoice`, or `invoice-changed` if a `charge` was canceled for that reason.
  * - `still-processing`: the provider accepted it three weeks ago, or a checkout's try three days ago, and no result was
  *   recorded.
  */
 export type EntryAlertReason =
   | 'contradicted'
   | 'paid-twice'
+  | 'not-owed'
   | 'unknown'
   | 'rejected'
   | 'action-required'
@@ -108,7 +112,10 @@ export function listWriteProblems(entry: JournalEntry, revisions: readonly Journ
   const { contradiction, namedAtMs } = entry
   if (contradiction) return listContradictions(entry, contradiction)
   if (entry.state === 'unknown') return [{ reason: 'unknown', detail: entry.reason, sinceMs: namedAtMs }]
-  if (entry.state === 'succeeded') return listSecondPayments(entry, revisions, findReceiptId)
+  if (entry.state === 'succeeded') {
+    if (entry.notes?.isNotOwed) return [{ reason: 'not-owed', detail: entry.receipt.id, sinceMs: entry.settledAtMs }]
+    return listSecondPayments(entry, revisions, findOwedPaymentId)
+  }
 
   const isLatest = !isReplaced(entry, revisions)
   const isUnseen = entry.notes?.unseen === true && isLatest
@@ -187,6 +194,7 @@ export function listSecondPayments(
   return id && other ? [{ reason: 'paid-twice', detail: `${other}, ${id}`, sinceMs: entry.settledAtMs }] : []
 }
 
-function findReceiptId(entry: JournalEntry): string | undefined {
-  return entry.state === 'succeeded' ? entry.receipt.id : undefined
+/** A payment that is not owed has its own alert. With a second one, support could refund both payments. */
+function findOwedPaymentId(entry: JournalEntry): string | undefined {
+  return entry.state === 'succeeded' && !entry.notes?.isNotOwed ? entry.receipt.id : undefined
 }

@@ -2,7 +2,7 @@
  * What feature modules and add-ons may use of the delivery, the scheduler and the handlers. They import nothing else
  * from those folders, so everything that is not listed here can change without affecting them.
  */
-export { waitForJournal } from './client/call-runner.ts'
+export { isFoundUnbilled, waitForJournal } from './client/call-runner.ts'
 export { applyResponse } from './delivery/attempt-response.ts'
 export { wasAskedToWait } from './delivery/failure-kinds.ts'
 export { findEntry, buildOutcome, isRevisionRef, readOperationOutcome } from './delivery/find-outcome.ts'
@@ -10,6 +10,7 @@ export type { OperationRef } from './delivery/find-outcome.ts'
 export { runReconcile, applyEvidence, describeRefusal, getEvidenceRules, recordLookUp } from './delivery/evidence.ts'
 export type { WriteContext } from './delivery/context.ts'
 export type { ReconcileProgress, ReconcileSummary } from './delivery/evidence.ts'
+export type { InvoiceHooks } from './delivery/invoice-hooks.ts'
 export {
   clearReplacedAlerts,
   decideOpeningOrEmit,
@@ -19,5 +20,7 @@ export {
   mayBeSentElsewhere,
   openEntry,
 } from './delivery/open-entry.ts'
-export type { OpenResult } from './delivery/open-entry.ts'
+export type { Call, OpenResult } from './delivery/open-entry.ts'
+export { isFetchingLostResponse } from './delivery/owed.ts'
 export { hasReceipt, warnIfStopped } from './delivery/setup-warnings.ts'
+export type { WaitBudget } from './delivery/waiters.ts'

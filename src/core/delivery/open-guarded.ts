@@ -6,9 +6,8 @@ import { initEntry } from '../model/entry/entry.ts'
 import type { JournalEntry } from '../model/entry/entry.ts'
 import { findMissingValue } from '../model/operation/identifiers.ts'
 import type { WriteContext } from './context.ts'
-import { buildEntryDraft, openEntry } from './open-entry.ts'
+import { addCallNotes, buildEntryDraft, openEntry } from './open-entry.ts'
 import type { Call, OpenResult, OpenOptions } from './open-entry.ts'
-import { markIfQueuedCharge } from './queued-charge.ts'
 
 /** Like {@link openEntry}. */
 export function openGuardedEntry(context: WriteContext, call: Call, options: OpenOptions): Promise<OpenResult> {
@@ -40,7 +39,7 @@ function buildCopy(context: WriteContext, call: Call): JournalEntry | undefined 
   if (findMissingValue(call.operationId)) return undefined
 
   const draft = buildEntryDraft(context, call, { revision: call.revision ?? 1 })
-  const entry = markIfQueuedCharge(initEntry(draft, journal.clock.nowMs()), call)
+  const entry = addCallNotes(journal, initEntry(draft, journal.clock.nowMs()), call)
   journal.setHandlerState(undefined, entry)
   return entry
 }

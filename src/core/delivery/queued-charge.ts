@@ -6,7 +6,6 @@ import { CHARGE_SEND_BEFORE_MS, MAX_SEND_BEFORE_MS } from '../model/operation/bu
 
 /** The fields of a `Call` that decide the limit. */
 interface ChargeCall {
-  readonly background: boolean
   readonly calledAtMs: () => number
   readonly sendBeforeMs: number | undefined
 }
@@ -16,11 +15,8 @@ interface ChargeCall {
  * long job or a cron job needs more than an hour. The limit is also stored as a duration, so that a later retry can apply
  * it again. It cannot be derived from `sendBeforeAtMs`, which can move.
  */
-export function markIfQueuedCharge(
-  entry: JournalEntry,
-  { background, calledAtMs, sendBeforeMs }: ChargeCall,
-): JournalEntry {
-  if (entry.kind !== 'charge' || !background) return entry
+export function markIfQueuedCharge(entry: JournalEntry, { calledAtMs, sendBeforeMs }: ChargeCall): JournalEntry {
+  if (entry.kind !== 'charge') return entry
   if (sendBeforeMs !== undefined) return { ...entry, notes: { ...entry.notes, sendBeforeMs } }
   // The user of a device does not expect a charge hours after the click.
   if (isDevice()) return entry
@@ -41,7 +37,7 @@ export function migrateQueuedCharge(entry: JournalEntry, nowMs: number): Journal
   // An expired charge already counts as canceled, and a caller may have been told so.
   if (nowMs >= getExpiryMs(entry)) return entry
 
-  const call = { background: true, calledAtMs: () => sendBeforeAtMs - CHARGE_SEND_BEFORE_MS, sendBeforeMs: undefined }
+  const call = { calledAtMs: () => sendBeforeAtMs - CHARGE_SEND_BEFORE_MS, sendBeforeMs: undefined }
   const next = markIfQueuedCharge({ ...entry, version: entry.version + 1, notes }, call)
   return next.sendBeforeAtMs === sendBeforeAtMs ? entry : next
 }

@@ -1,0 +1,190 @@
+/**
+ * The client's handler for an invoice's charges. It applies a payment, and follows a decline or a cancellation up, even
+ * after a crash. If it throws, it runs again, and raises an alert until it succeeds.
+ *
+ * It sends nothing itself, because a command such as `billonce evidence` runs it too. It only stores the next charge.
+ */
+import { describeOperation, mustBe, OperationConflictError, RevisionRefusedError } from '../core/errors.ts'
+import { isFoundUnbilled, openEntry } from '../core/feature-api.ts'
+import { readPrice } from '../core/model/entry/amounts.ts'
+import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
+import { toEntryGlimpse } from '../core/model/entry/entry.ts'
+import type {
+  CanceledEntry,
+  InvoiceFault,
+  JournalEntry,
+  RejectedEntry,
+  SucceededEntry,
+} from '../core/model/entry/entry.ts'
+import { CHARGE_SEND_BEFORE_MS } from '../core/model/operation/builtin-writes.ts'
+import { isOpenFor, isPaidBy, loadRow, parseInvoice } from './invoice.ts'
+import type { Collector, InvoiceFacts } from './invoice.ts'
+import { decideNextStep, mayBeDecline } from './next-step.ts'
+import type { NextStep } from './next-step.ts'
+import { createCall, describeDecline, NO_CARD, setNotes, ZERO_AMOUNT } from './steps.ts'
+
+type UnpaidEntry = RejectedEntry | CanceledEntry
+
+export async function settle(collector: Collector, settled: JournalEntry): Promise<void> {
+  if (settled.state === 'succeeded') return await applyPayment(collector, settled)
+  // The page shows a try's failure, and only its customer starts the next one.
+  if (isCheckoutTry(settled)) return
+
+  // As in `collect`, the journal is read before the invoice.
+  const { journal } = collector.client
+  const revisions = await journal.findRevisions(settled)
+  const entry = revisions.at(-1)
+  if (entry?.key !== settled.key) return
+
+  // An expired charge has its alert, and one that `cancel` has stopped stays stopped.
+  if (entry.state !== 'rejected' && !(entry.state === 'canceled' && entry.by === 'superseded')) return
+
+  // Only a call gives a declined card another try, so that no value of `mayRetryAt` can make this a loop.
+  const invoice = await load(collector, entry)
+  const facts = entry.state === 'rejected' ? { ...invoice, mayRetryAtMs: undefined } : invoice
+  const step = decideNextStep(revisions, facts, journal.clock.nowMs())
+
+  if (step.kind === 'report') await setNotes(collector, entry, { unseen: undefined })
+  else if (step.kind === 'continue') return
+  else if (entry.notes?.isCollected) await followUp(collector, entry, revisions, step)
+  else await reportOwnCharge(collector, entry, revisions)
+}
+
+async function applyPayment(collector: Collector, entry: SucceededEntry): Promise<void> {
+  const { markPaid, onPaid } = collector.table
+  const { operationId: id, receipt, scope } = entry
+  const price = readPrice(entry)
+  mustBe(price, 'invoices', 'used with a dialect that repeats amount and currency')
+  const payment = { scope, paymentId: receipt.id, ...price }
+
+  let invoice = await load(collector, entry)
+  if (isOpenFor(entry, invoice)) {
+    await blame(collector, entry, 'markPaid', () => markPaid(id, payment))
+    invoice = await load(collector, entry)
+    await blame(collector, entry, 'markPaid', () =>
+      mustBe(
+        !isOpenFor(entry, invoice),
+        'invoices.markPaid',
+        'a function after which load returns the invoice as paid',
+      ),
+    )
+  }
+
+  // A webhook may also have recorded the payment on an invoice that is void, or open at another price.
+  const status = isPaidBy(invoice, receipt.id) && invoice.status
+  if (status === 'paid') await blame(collector, entry, 'onPaid', () => onPaid?.(id, payment))
+  else if (status !== 'refunded') await setNotes(collector, entry, { isNotOwed: true, unseen: true })
+}
+
+/** Goes on after a collected charge has ended unpaid, and its invoice is still open. */
+async function followUp(
+  collector: Collector,
+  entry: UnpaidEntry,
+  revisions: readonly JournalEntry[],
+  step: NextStep,
+): Promise<void> {
+  const isDecline = mayBeDecline(entry)
+  // A checkout stores a canceled revision as rejected, so that the customer can pay in the page.
+  const isCanceled = entry.state === 'canceled' || entry.rejection.code === 'superseded'
+  if (!isDecline && !isCanceled) return await raiseRejected(collector, entry)
+
+  if (step.kind === 'zero-amount')
+    return await blame(collector, entry, 'zero-amount', () => mustBe(false, 'invoice.amount', ZERO_AMOUNT))
+
+  if (step.kind === 'send') {
+    // Whoever has recorded "not applied" may be billing by hand, and a customer who has opened the checkout may be paying
+    // there. In both cases, the next payment takes a job or a retry.
+    const mayGoOn = entry.state === 'canceled' || (isDecline && !isFoundUnbilled(entry))
+    return await (mayGoOn ? storeNextCharge(collector, entry, step) : raiseRejected(collector, entry))
+  }
+
+  const declined = step.kind === 'rejected' ? step.entry : entry
+  await reportDecline(collector, entry, mayBeDecline(declined) ? declined : undefined, revisions)
+}
+
+/** The caller of `charge` has chosen this card, so no other payment follows by itself. */
+async function reportOwnCharge(
+  collector: Collector,
+  entry: UnpaidEntry,
+  revisions: readonly JournalEntry[],
+): Promise<void> {
+  // A cancellation has no alert of its own. This raises one until the invoice is charged or closed.
+  if (entry.state === 'canceled')
+    return await blame(collector, entry, 'invoice-changed', () => {
+      const why = 'was canceled because its invoice has changed, and that is still open. Charge it again, or close it.'
+      throw new OperationConflictError(`${describeOperation(entry)} ${why}`, {
+        fields: [],
+        entry: toEntryGlimpse(entry),
+      })
+    })
+
+  if (collector.table.onDeclined && mayBeDecline(entry)) await reportDecline(collector, entry, entry, revisions)
+}
+
+/** @param declined the revision whose card the invoice still has, or `undefined` if it has no card */
+async function reportDecline(
+  collector: Collector,
+  entry: UnpaidEntry,
+  declined: RejectedEntry | undefined,
+  revisions: readonly JournalEntry[],
+): Promise<void> {
+  const { onDeclined } = collector.table
+  if (onDeclined) {
+    const decline = describeDecline(collector, declined, revisions)
+    await blame(collector, entry, 'onDeclined', () => onDeclined(entry.operationId, decline))
+    await setNotes(collector, entry, { unseen: undefined })
+  } else if (entry.state === 'rejected') await raiseRejected(collector, entry)
+  else await blame(collector, entry, 'no-card', () => mustBe(false, 'invoice.paymentMethod', NO_CARD))
+}
+
+async function storeNextCharge(
+  collector: Collector,
+  entry: UnpaidEntry,
+  step: NextStep & { kind: 'send' },
+): Promise<void> {
+  const { client } = collector
+  const call = await blame(collector, entry, 'invalid-invoice', () =>
+    createCall(collector, entry.operationId, step, true),
+  )
+
+  // A changed charge keeps its first time limit. Otherwise a `load` that returns a new token each time would have it
+  // canceled and reopened forever, and a card that is added weeks later would be charged without a job.
+  const firstCallAtMs = (entry.sendBeforeAtMs ?? Infinity) - (entry.notes?.sendBeforeMs ?? CHARGE_SEND_BEFORE_MS)
+  const calledAtMs = (): number => Math.min(call.calledAtMs(), entry.state === 'canceled' ? firstCallAtMs : Infinity)
+
+  try {
+    const opened = await openEntry(client, { ...call, calledAtMs })
+    if (opened.kind === 'deliver') client.background.requestScan(opened.entry)
+  } catch (error) {
+    // The rejection may hide a payment, so a person has to look it up before another card is sent.
+    const needsPerson = error instanceof RevisionRefusedError && error.retryAfterMs === undefined
+    if (!needsPerson || entry.state !== 'rejected') throw error
+    await raiseRejected(collector, entry)
+  }
+}
+
+/** Makes sure of the alert `rejected`. A failure that a webhook has reported would raise none. */
+async function raiseRejected(collector: Collector, entry: JournalEntry): Promise<void> {
+  await setNotes(collector, entry, { unseen: true })
+}
+
+async function load(collector: Collector, entry: JournalEntry): Promise<InvoiceFacts> {
+  const row = await blame(collector, entry, 'load', () => loadRow(collector, entry.operationId))
+  return await blame(collector, entry, 'invalid-invoice', () => parseInvoice(entry.operationId, row))
+}
+
+/** Runs `work`. If that fails, stores the cause for the alert, so that support does not look in the wrong place. */
+async function blame<T>(
+  collector: Collector,
+  entry: JournalEntry,
+  invoiceFault: InvoiceFault,
+  work: () => T | PromiseLike<T>,
+): Promise<T> {
+  try {
+    return await work()
+  } catch (error) {
+    // The journal emits its own failure as an event. The log needs the first error.
+    await setNotes(collector, entry, { invoiceFault }).catch(() => {})
+    throw error
+  }
+}
