@@ -9,6 +9,7 @@ import { inlineSqliteThread } from '../../support/inline-thread.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { lacksPostgres } from '../../support/postgres.ts'
 import { CHECKOUT_ROWS } from './checkout.ts'
+import { INVOICE_ROWS } from './invoices.ts'
 import { OnCall } from './on-call.ts'
 import { OWN_API_ROWS } from './own-api.ts'
 import { GRANT_ROWS, INBOX_ROWS } from './postgres.ts'
@@ -29,7 +30,7 @@ beforeEach(() => {
 })
 
 const POSTGRES_ROWS = [...GRANT_ROWS, ...INBOX_ROWS]
-const ROWS = [OWN_API_ROWS, CHECKOUT_ROWS, SDK_ROWS, STRIPE_ROWS, REFUND_ROWS, POSTGRES_ROWS].flat()
+const ROWS = [OWN_API_ROWS, INVOICE_ROWS, CHECKOUT_ROWS, SDK_ROWS, STRIPE_ROWS, REFUND_ROWS, POSTGRES_ROWS].flat()
 
 test('every alert has a row', () => {
   const followed = ROWS.flatMap(({ steps }) => steps.map(({ alert }) => alert))
@@ -54,6 +55,7 @@ test.for(ROWS_OF_RUN.map((row) => [row.steps[0]?.alert, row.name, row] as const)
       const step = await person.readStep(alert)
       const choice = step.findChoice(choose)
       expect(step.text).toMatch(heed)
+      if (INVOICE_ROWS.includes(row)) expect(step.text).not.toMatch(/tryAgain|onSettled|isOwed|repeat the call/)
       expect(step.commands.slice(0, -1).join(), 'only the last choice sends').not.toMatch(/ (?:retry|resume|rerun) /)
 
       const undecided = await person.listDecisions()

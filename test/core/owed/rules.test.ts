@@ -280,14 +280,63 @@ describe('without an answer', () => {
   })
 })
 
-test('a process without the option still sends', async () => {
-  const { anotherClient, billing, isOwed, ledger } = setUpOwed()
-  isOwed.mockImplementation(never)
-  await billing.charge(coffee, queued)
+describe('a process without the option', () => {
+  /** Stores a charge with a client that has the option, and closes that client. */
+  async function store(fault: Fault) {
+    const world = setUpOwed([fault], { retry: { maxAttempts: 1 } })
+    await settled(world.billing.charge(coffee, order))
+    await settled(world.billing.close())
+    world.fakeApi.faults.clear()
+    return { ...world, without: world.anotherClient({ isOwed: undefined }) }
+  }
 
-  await settled(anotherClient({ isOwed: undefined }).resume())
+  test.for([429, 502])('leaves a charge that got a %i to a process that has it', async (code) => {
+    const { anotherClient, journal, ledger, without } = await store(status(code))
+    await advanceTime(3 * MINUTE_MS)
 
-  expect(ledger.effects).toHaveLength(1)
+    expect(await settled(without.resume())).toMatchObject({ waiting: 1 })
+    await settled(without.charge(coffee, order))
+    expect(ledger.effects).toEqual([])
+    expect(await findAlerts(journal, { olderThanMs: 0 })).toMatchObject([{ reason: 'undelivered' }])
+
+    await settled(anotherClient().resume())
+    expect(ledger.effects).toHaveLength(1)
+  })
+
+  test("leaves a person's retry to a process that has it", async () => {
+    const { ledger, without } = await store(status(429))
+    await advanceTime(61 * MINUTE_MS)
+    await settled(without.resume())
+
+    const outcome = await settled(retryOperation(without, ref, { by: 'Ada', why: 'the API is back' }))
+
+    expect(outcome.status).toBe('deferred')
+    expect(ledger.effects).toEqual([])
+  })
+
+  test('still fetches the receipt after a lost response', async () => {
+    const { without } = await store(loseResponse())
+
+    expect(await settled(without.resume())).toMatchObject({ succeeded: 1 })
+  })
+
+  test('sends its own charges and all usage, however many charges it has to leave', async () => {
+    const { anotherClient, billing, fakeApi, ledger } = setUpOwed([status(429)])
+    for (let index = 0; index < 200; index += 1)
+      await billing.charge(coffee, { ...queued, operationId: `left-${index}` })
+    await billing.recordUsage({ meter: 'pages', quantity: 1 }, queued)
+    await settled(billing.close())
+    fakeApi.faults.clear()
+
+    const without = anotherClient({ isOwed: undefined })
+    onTestFinished(() => without.close())
+    without.start()
+    await advanceTime(MINUTE_MS)
+    await without.charge(coffee, queued)
+    await advanceTime(MINUTE_MS)
+
+    expect(ledger.effects.map(({ kind }) => kind).toSorted()).toEqual(['charge', 'usage'])
+  })
 })
 
 test.each([

@@ -1,0 +1,104 @@
+/** An invoice that is also paid through a checkout, or with `charge`. */
+import { RevisionRefusedError } from 'billonce'
+import { expect, test } from 'vitest'
+import { virtualTime } from '../support/world.ts'
+import { REF, Shop } from './shop.ts'
+
+virtualTime()
+
+test.for(['bad', null])('the customer pays in the checkout after the card %s', async (paymentMethod) => {
+  const shop = new Shop()
+  shop.api.fault = 429
+  await shop.job()
+  shop.update({ paymentMethod })
+  shop.api.fault = undefined
+  await shop.work()
+
+  await shop.visitCheckout('one-off')
+  await shop.job()
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['one-off 5000'])
+  expect(shop.calls.at(-1)).toBe('paid')
+  expect(await shop.listAlerts()).toEqual([])
+})
+
+test.for(['expired', 'canceled', 'void'])(
+  'opening the page does not charge the card of a charge that is %s',
+  async (end) => {
+    const shop = new Shop()
+    shop.api.fault = 429
+    await shop.job()
+    if (end === 'canceled') await shop.run((billing) => billing.cancel(REF))
+    if (end === 'void') shop.update({ status: 'void' })
+    await shop.work(end === 'expired' ? 24 * 60 : 15)
+    shop.update({ status: 'open' })
+    shop.api.fault = undefined
+
+    await shop.visitCheckout()
+    await shop.work()
+
+    expect(shop.api.presented).toEqual([])
+    expect(await shop.listAlerts()).toEqual([expect.stringMatching(/^rejected/)])
+  },
+)
+
+test("the job throws while the checkout's payment is open, and charges once that has failed", async () => {
+  const shop = new Shop()
+  await shop.visitCheckout('3ds')
+
+  await expect(shop.job()).rejects.toThrow(RevisionRefusedError)
+  shop.api.payments[0]!.status = 'declined'
+  await shop.work()
+  expect(shop.api.presented, 'without a job').toEqual(['3ds'])
+
+  await shop.job()
+  expect(shop.api.charged).toEqual(['old 5000'])
+})
+
+test('tells onDeclined if the checkout has just had the saved card declined', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'bad' })
+  await shop.visitCheckout('bad')
+  await shop.work()
+
+  await shop.job()
+
+  expect(shop.api.presented).toEqual(['bad'])
+  expect(shop.calls).toEqual(['declined insufficient_funds'])
+})
+
+test('does not replace the card of a waiting `charge` at the same price', async () => {
+  const shop = new Shop()
+  shop.api.fault = 429
+  await shop.charge('one-off')
+
+  await expect(shop.job()).rejects.toThrow(RevisionRefusedError)
+  shop.api.fault = undefined
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['one-off 5000'])
+  expect(shop.calls).toEqual(['paid'])
+})
+
+test('a declined `charge` is not followed by the saved card', async () => {
+  const shop = new Shop()
+
+  await shop.charge('bad', { background: true })
+  await shop.work()
+
+  expect(shop.api.presented).toEqual(['bad'])
+  expect(shop.calls).toEqual(['declined insufficient_funds'])
+  expect(await shop.listAlerts()).toEqual([])
+})
+
+test("a checkout's payment for an invoice that was voided meanwhile raises not-owed", async () => {
+  const shop = new Shop()
+  shop.api.onPayment = () => shop.update({ status: 'void' })
+
+  await shop.visitCheckout('one-off')
+  await shop.work()
+
+  expect(await shop.listAlerts()).toEqual(['not-owed pay_1'])
+  expect(shop.calls).toEqual([])
+})

@@ -1,0 +1,227 @@
+/** Who hears of an invoice that cannot be charged, and when its card is sent again. */
+import { RevisionRefusedError } from 'billonce'
+import { deliverAll, DeliveryIncompleteError, recordEvidence } from 'billonce/admin'
+import type { InvoiceDecline } from 'billonce/invoices'
+import { expect, test } from 'vitest'
+import { HOUR_MS } from '../../src/core/util/time.ts'
+import { advanceTime, virtualTime } from '../support/world.ts'
+import { REF, SCOPE, Shop } from './shop.ts'
+
+virtualTime()
+
+test.for([null, ''])('tells onDeclined of an invoice whose card is %o, and sends nothing', async (paymentMethod) => {
+  const shop = new Shop()
+  shop.update({ paymentMethod, customer: 'cus_1' })
+
+  expect(await shop.job()).toBeUndefined()
+  await shop.work()
+
+  expect(shop.calls).toEqual(['declined no-card'])
+  expect(shop.api.requests).toBe(0)
+})
+
+test('without onDeclined, a removed card fails the job, and raises an alert until the invoice is closed', async () => {
+  const shop = new Shop({ table: { onDeclined: undefined } })
+  shop.api.fault = 429
+  await shop.job()
+  shop.update({ paymentMethod: null })
+
+  await expect(shop.job()).rejects.toThrow('pass onDeclined')
+  shop.api.fault = undefined
+  await shop.work()
+  expect(await shop.listAlerts()).toEqual(['undelivered no-card'])
+
+  shop.update({ status: 'uncollectible' })
+  await shop.work()
+  expect(await shop.listAlerts()).toEqual([])
+  expect(shop.api.presented).toEqual([])
+})
+
+test('a card that is added days later waits for a job', async () => {
+  const shop = new Shop({ table: { onDeclined: undefined } })
+  shop.api.fault = 429
+  await shop.job()
+  shop.update({ paymentMethod: null })
+  shop.api.fault = undefined
+  await shop.work(25 * 60)
+
+  shop.giveCard('new')
+  await shop.work()
+  expect(shop.api.presented).toEqual([])
+  expect(await shop.listAlerts()).toEqual(['expired send-before'])
+
+  await shop.job()
+  await shop.work()
+  expect(shop.api.charged).toEqual(['new 5000'])
+  expect(await shop.listAlerts()).toEqual([])
+})
+
+test('a waiting charge whose invoice drops to 0 raises an alert until that is closed', async () => {
+  const shop = new Shop()
+  shop.api.fault = 429
+  await shop.job()
+  shop.update({ amount: 0 })
+  shop.api.fault = undefined
+  await shop.work()
+
+  await expect(shop.job()).rejects.toThrow('close it yourself')
+  expect(await shop.listAlerts()).toEqual(['undelivered zero-amount'])
+
+  shop.update({ status: 'paid' })
+  await shop.work()
+  expect(await shop.listAlerts()).toEqual([])
+  expect(shop.calls).toEqual([])
+})
+
+test('counts the declines of each card', async () => {
+  const declines: InvoiceDecline[] = []
+  const shop = new Shop({ table: { onDeclined: (_id, decline) => declines.push(decline) } })
+
+  for (const card of ['bad', 'bad', 'stolen']) {
+    shop.giveCard(card)
+    await shop.job()
+    await shop.work(5)
+  }
+
+  expect(declines).toEqual([
+    { scope: SCOPE, code: 'insufficient_funds', declines: 1 },
+    { scope: SCOPE, code: 'insufficient_funds', declines: 2 },
+    { scope: SCOPE, code: 'stolen_card', declines: 1 },
+  ])
+})
+
+test('passes on the code of a decline that a person has had to confirm, and does not send that card again', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'stolen' })
+  shop.api.fault = 503
+  await shop.job()
+  shop.api.fault = undefined
+  await shop.work()
+  expect(shop.calls).toEqual([])
+
+  await shop.recordNotApplied()
+  await shop.job()
+  await shop.work()
+
+  expect(shop.calls).toEqual(['declined stolen_card'])
+  expect(shop.api.presented).toEqual(['stolen'])
+  expect(await shop.listAlerts()).toEqual([])
+})
+
+test('does not send a new card by itself after a person has confirmed a decline', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'bad' })
+  shop.api.fault = 503
+  await shop.job()
+  shop.api.fault = undefined
+  await shop.work()
+  shop.giveCard('new')
+
+  await shop.recordNotApplied()
+  await shop.work()
+
+  expect(shop.api.charged).toEqual([])
+  expect(await shop.listAlerts()).toEqual(['rejected not-applied'])
+})
+
+test('an invalid request raises an alert, and does not blame the customer', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'unknown-card' })
+
+  await shop.job()
+  await shop.work()
+  await shop.job()
+
+  expect(shop.calls).toEqual([])
+  expect(shop.api.requests).toBe(1)
+  expect(await shop.listAlerts()).toEqual(['rejected no_such_card'])
+})
+
+test.for(['a response', 'a webhook'])('without onDeclined, a decline by %s raises rejected', async (source) => {
+  const shop = new Shop({ table: { onDeclined: undefined } })
+  shop.update({ paymentMethod: source === 'a webhook' ? '3ds' : 'bad' })
+
+  await shop.job({})
+  if (source === 'a webhook')
+    await shop.run((billing) => recordEvidence(billing, REF, { source: 'webhook', found: 'not-applied' }))
+  await shop.work(1)
+
+  expect(await shop.listAlerts()).toEqual([expect.stringMatching(/^rejected/)])
+  await expect(shop.run((billing) => deliverAll(billing))).rejects.toThrow(DeliveryIncompleteError)
+})
+
+test('a card that is given while the old one is being declined is sent without another job', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'bad' })
+  shop.api.onPayment = () => shop.update({ paymentMethod: 'new' })
+
+  const outcome = await shop.job({})
+
+  expect(outcome?.status).toBe('succeeded')
+  expect(shop.api.presented).toEqual(['bad', 'new'])
+  expect(shop.calls).toEqual(['paid'])
+})
+
+test('a scheduled mayRetryAt gives its try only to a job from that time on', async () => {
+  const shop = new Shop({ table: { onDeclined: () => shop.update({ mayRetryAt: new Date(Date.now() + HOUR_MS) }) } })
+  shop.update({ paymentMethod: 'bad' })
+  await shop.job()
+
+  await shop.work(30)
+  await shop.job()
+  await shop.work(120)
+  expect(shop.api.presented).toEqual(['bad'])
+
+  await shop.job()
+  expect(shop.api.presented).toEqual(['bad', 'bad'])
+})
+
+test('an onDeclined that allows a retry at once starts no loop', async () => {
+  const shop = new Shop({ table: { onDeclined: () => shop.update({ mayRetryAt: new Date(Date.now() + 1) }) } })
+  shop.update({ paymentMethod: 'bad' })
+
+  await shop.job()
+  await shop.work(120)
+
+  expect(shop.api.presented).toEqual(['bad'])
+})
+
+test('the job throws if the same card is given again within its pause', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'bad' })
+  await shop.job()
+  await advanceTime(1000)
+  shop.giveCard('bad')
+
+  await expect(shop.job()).rejects.toMatchObject({ reason: 'too-soon', retryAfterMs: expect.any(Number) })
+  await advanceTime(10_000)
+  await shop.job()
+
+  expect(shop.api.presented).toEqual(['bad', 'bad'])
+})
+
+test("gives one try for a mayRetryAt from a database whose clock is ahead of the journal's", async () => {
+  const shop = new Shop()
+  for (const tries of [1, 2]) {
+    shop.update({ paymentMethod: 'bad', mayRetryAt: new Date(Date.now() + 5000) })
+    await expect(shop.job({ deadlineMs: 1000 })).rejects.toThrow(RevisionRefusedError)
+
+    for (let job = 0; job < 2; job += 1) await shop.job().then(() => shop.work(5))
+
+    expect(shop.api.presented).toHaveLength(tries)
+  }
+})
+
+test('a load that returns a new token each time ends with the first time limit', async () => {
+  let loads = 0
+  const shop = new Shop({ table: { load: () => ({ ...shop.invoice, paymentMethod: `token-${(loads += 1)}` }) } })
+
+  await shop.job()
+  await shop.work(23 * 60 + 10)
+  const loadsAtLimit = loads
+  await shop.work(60)
+
+  expect(loads).toBe(loadsAtLimit)
+  expect(shop.api.requests).toBe(0)
+  expect(await shop.listAlerts()).toEqual(['expired send-before'])
+})

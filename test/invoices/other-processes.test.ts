@@ -1,0 +1,255 @@
+/** Invoices beside other tenants, the command line, the previous release, and a journal from a backup. */
+import { copyFileSync } from 'node:fs'
+import type * as billonce from 'billonce'
+import { recordEvidence } from 'billonce/admin'
+import { defineInvoices } from 'billonce/invoices'
+import type { Invoice } from 'billonce/invoices'
+import { sqliteJournal } from 'billonce/stores/sqlite'
+import { createTenants } from 'billonce/tenants'
+import { describe, expect, onTestFinished, test } from 'vitest'
+import { temporaryFolder } from '../cli/cli.ts'
+import { fastTmpdir } from '../support/fast-tmpdir.ts'
+import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
+import { advanceTime, settled, virtualTime } from '../support/world.ts'
+import { describeApi } from './card-api.ts'
+import { ID, REF, Shop } from './shop.ts'
+
+inlineSqliteThread()
+
+const SIGNED = ['--by', 'Ada', '--why', 'checked']
+
+function openFile() {
+  const folder = temporaryFolder(fastTmpdir())
+  onTestFinished(() => folder.remove())
+  return (name: string) => {
+    const path = folder.file(name)
+    const open = () => {
+      const journal = sqliteJournal({ path })
+      onTestFinished(() => journal.close())
+      return journal
+    }
+    return { path, open }
+  }
+}
+
+describe('with tenants.start()', () => {
+  virtualTime()
+
+  test("follows each tenant's own invoice, although they have the same ID", async () => {
+    const { api, options } = new Shop()
+    const scopes = Array.from({ length: 60 }, (_, index) => `org_${index}`)
+    const open = { status: 'open', amount: 5000, currency: 'usd', paymentMethod: 'old', paymentId: null } as const
+    const rows = new Map<string, Invoice>(scopes.map((scope) => [scope, open]))
+    const change = (scope: string, changes: Partial<Invoice>) => rows.set(scope, { ...rows.get(scope)!, ...changes })
+    const shipped: string[] = []
+    const invoices = defineInvoices({
+      load: (_id, { scope }) => rows.get(scope),
+      markPaid: (_id, { scope, paymentId }) => change(scope, { status: 'paid', paymentId }),
+      onPaid: (_id, { scope }) => shipped.push(scope),
+    })
+    const { scope: _scope, ...shared } = options
+    const credentials = ({ scope }: { scope: string }) => ({ scope, headers: { authorization: scope } })
+    const tenants = createTenants({ ...shared, credentials, invoices })
+    tenants.start()
+
+    api.fault = 429
+    for (const scope of scopes) await settled(invoices.collect(tenants.client(scope), ID, { background: true }))
+    await advanceTime(60_000)
+    const changes = [{ status: 'void' }, { amount: 4000 }, { paymentMethod: 'new' }] as const
+    for (const [index, scope] of scopes.entries()) change(scope, changes[index % 3]!)
+    api.fault = undefined
+    await advanceTime(20 * 60_000)
+    await settled(tenants.close())
+
+    const expected = scopes.flatMap((scope, index) => [[], `${scope} old 4000`, `${scope} new 5000`][index % 3]!)
+    const charged = api.payments.map(({ account, card, amount }) => `${account} ${card} ${amount}`)
+    expect(charged.toSorted()).toEqual(expected.toSorted())
+    expect(shipped.toSorted()).toEqual(api.payments.map(({ account }) => String(account)).toSorted())
+  })
+})
+
+describe('the command line', () => {
+  const openShop = (): Shop => new Shop({ driver: 'command', journal: openFile()('journal.sqlite').open() })
+
+  test('evidence sends nothing, although its handler stores the next card', async () => {
+    const shop = openShop()
+    shop.update({ paymentMethod: '3ds' })
+    await shop.job()
+    shop.giveCard('new')
+    shop.api.payments[0]!.status = 'declined'
+
+    expect((await shop.runCommand('reconcile')).code).toBe(0)
+    expect((await shop.runCommand('show', `charge:${ID}`)).stdout).toContain('pending')
+    await shop.runCommand('evidence', `charge:${ID}`, '--revision', '1', '--not-applied', ...SIGNED)
+    expect(shop.api.requests).toBe(1)
+
+    await shop.work(5)
+    expect(shop.api.charged).toEqual(['new 5000'])
+  })
+
+  test.for(['resume', 'retry'])(
+    '%s without invoices leaves the charge to the application, and says why',
+    async (command) => {
+      const shop = openShop()
+      shop.api.fault = command === 'retry' ? 429 : 503
+      await shop.job()
+      if (command === 'retry') await shop.work(24 * 60)
+      shop.update({ status: 'void' })
+      shop.api.fault = undefined
+
+      await shop.restart({ invoices: undefined })
+      const { code } = await shop.runCommand(command, ...(command === 'retry' ? [`charge:${ID}`, ...SIGNED] : []))
+
+      expect(code).toBe(1)
+      expect(shop.api.presented).toEqual([])
+      expect((await shop.runCommand('show', `charge:${ID}`)).stdout).toMatch(/without\s+the\s+option\s+invoices/)
+    },
+  )
+})
+
+describe('a restored journal', () => {
+  /** The backup is made while the charge waits. Then `afterBackup` runs, and the journal is restored. */
+  async function restore(card: string, afterBackup: (shop: Shop) => Promise<void>): Promise<Shop> {
+    const file = openFile()
+    const [live, backup] = [file('live.sqlite'), file('backup.sqlite')]
+    const shop = new Shop({ driver: 'fresh', journal: live.open() })
+    shop.update({ paymentMethod: card })
+    shop.api.fault = 429
+    await shop.job()
+    await shop.options.journal.close()
+    copyFileSync(live.path, backup.path)
+
+    await shop.restart({ journal: live.open() })
+    shop.api.fault = undefined
+    await shop.work()
+    await afterBackup(shop)
+
+    await shop.restart({ journal: backup.open() })
+    await shop.work()
+    return shop
+  }
+
+  test('does not charge an invoice that was paid after the backup', async () => {
+    const shop = await restore('old', async () => {})
+    await shop.job()
+
+    expect(shop.api.charged).toEqual(['old 5000'])
+    expect(shop.calls).toEqual(['paid'])
+    expect(await shop.listAlerts()).toEqual([])
+  })
+
+  test.for([
+    ['the same card', 'old', 'paid', []],
+    ['another card', 'new', 'open', ['unknown key-conflict']],
+  ] as const)('charges once if the invoice was restored too, and has %s', async ([, paymentMethod, status, alerts]) => {
+    const shop = await restore('old', async (before) =>
+      before.update({ status: 'open', paymentId: null, paymentMethod }),
+    )
+    await shop.job()
+
+    expect(shop.api.charged).toEqual(['old 5000'])
+    expect(shop.invoice.status).toBe(status)
+    expect(await shop.listAlerts()).toEqual(alerts)
+  })
+
+  test('goes on with the new card once a person has confirmed a decline that it has lost', async () => {
+    const shop = await restore('bad', async (before) => before.giveCard('new'))
+    expect(await shop.listAlerts()).toEqual(['unknown key-conflict'])
+
+    await shop.recordNotApplied()
+    shop.giveCard('new')
+    await shop.work(5)
+    await shop.job()
+    await shop.work()
+
+    expect(shop.api.presented).toEqual(['bad', 'new'])
+    expect(shop.invoice.status).toBe('paid')
+  })
+
+  test('ships a payment that a person finds at the billing API', async () => {
+    const shop = await restore('old', async (before) =>
+      before.update({ status: 'open', paymentId: null, paymentMethod: 'new' }),
+    )
+
+    const evidence = {
+      source: 'decision',
+      by: 'Ada',
+      why: 'found',
+      found: 'applied',
+      receipt: { id: 'pay_1' },
+    } as const
+    await shop.run((billing) => recordEvidence(billing, REF, evidence))
+
+    expect(shop.invoice).toMatchObject({ status: 'paid', paymentId: 'pay_1' })
+    expect(shop.api.charged).toEqual(['old 5000'])
+  })
+})
+
+describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
+  /** A worker with that release's own check and handler, on the same file. */
+  async function openBoth() {
+    const release = await loadRelease<typeof billonce>(PREVIOUS_RELEASE, 'billonce')
+    const { open } = openFile()('journal.sqlite')
+    const shop = new Shop({ driver: 'client', journal: open() })
+    const journal = open()
+    const { invoices: _invoices, ...options } = shop.options
+    const old = release.createBillingClient({
+      ...options,
+      journal,
+      dialect: describeApi({}, '/payments', release.apiDialect),
+      isOwed: ({ amount }) => shop.invoice.status === 'open' && shop.invoice.amount === amount,
+      onSettled: {
+        charge(outcome) {
+          if (outcome.status === 'succeeded') shop.update({ status: 'paid', paymentId: outcome.receipt.id })
+        },
+      },
+    })
+    onTestFinished(() => old.close())
+    const chargeInOld = () =>
+      old.charge(
+        { amount: 5000, currency: 'usd', paymentMethod: 'old', metadata: { invoice: ID } },
+        { operationId: ID },
+      )
+    return { shop, old, chargeInOld }
+  }
+
+  test('an invoice that both charge at once is charged once', async () => {
+    const { shop, old, chargeInOld } = await openBoth()
+
+    await Promise.all([chargeInOld(), shop.job(), chargeInOld(), shop.job()])
+    await Promise.all([old.resume(), shop.work()])
+
+    expect(shop.api.presented).toEqual(['old'])
+    expect(shop.invoice.status).toBe('paid')
+  })
+
+  test('a charge that it has stored keeps its card', async () => {
+    const { shop, chargeInOld } = await openBoth()
+    shop.api.fault = 429
+    await chargeInOld()
+    shop.giveCard('new')
+
+    await expect(shop.job()).rejects.toMatchObject({ reason: 'earlier-revision-open' })
+    shop.api.fault = undefined
+    await shop.work()
+
+    expect(shop.api.charged).toEqual(['old 5000'])
+    expect(shop.calls).toEqual(['paid'])
+  })
+
+  test('a collected charge still follows its invoice after that release has retried it', async () => {
+    const { shop, old } = await openBoth()
+    shop.api.fault = 429
+    await shop.job()
+    const before = shop.api.requests
+    await old.resume()
+    expect(shop.api.requests).toBeGreaterThan(before)
+
+    shop.giveCard('new')
+    shop.api.fault = undefined
+    await shop.work()
+
+    expect(shop.api.charged).toEqual(['new 5000'])
+  })
+})

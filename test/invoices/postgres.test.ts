@@ -1,0 +1,62 @@
+import { postgresJournal } from 'billonce/postgres'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
+import { casesOfRun } from '../support/length.ts'
+import { newDatabase } from '../support/postgres.ts'
+import type { PostgresServer } from '../support/postgres.ts'
+import { testHistories } from './histories.ts'
+import { ID, Shop } from './shop.ts'
+import type { ShopOptions } from './shop.ts'
+
+let server: PostgresServer
+let pool: pg.Pool
+let schemas = 0
+
+beforeAll(async () => {
+  server = await newDatabase()
+  pool = new pg.Pool({ connectionString: server.url })
+}, 60_000)
+afterAll(async () => {
+  await pool?.end()
+  await server?.stop()
+})
+
+function openShop(options: ShopOptions): Shop {
+  const journal = postgresJournal({ pool, schema: `journal_${(schemas += 1)}` })
+  onTestFinished(() => journal.close())
+  // The server's clock would undo the hours that a history skips.
+  const { clock: _clock, ...withoutClock } = journal
+  return new Shop({ ...options, journal: withoutClock })
+}
+
+describe.each(casesOfRun(['client', 'fresh', 'tenants'] as const))('driven by %s', (driver) => {
+  testHistories((options) => openShop({ ...options, driver }))
+})
+
+test.for([
+  ['integer', '4711'],
+  ['bigint', '4711'],
+  ['uuid', 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11'],
+  ['char(20)', 'pay_1'],
+] as const)('ships if the payment ID is stored as %s', async ([type, paymentId]) => {
+  await pool.query(`DROP TABLE IF EXISTS invoices;
+    CREATE TABLE invoices (id text, status text, amount bigint, payment_id ${type});
+    INSERT INTO invoices VALUES ('${ID}', 'open', 5000)`)
+  const load = `SELECT status, amount, 'usd' AS currency, 'old' AS "paymentMethod", payment_id AS "paymentId" FROM invoices`
+  const shop = openShop({
+    driver: 'client',
+    table: {
+      load: async () => (await pool.query(load)).rows[0],
+      markPaid: (_id, payment) =>
+        pool.query(`UPDATE invoices SET status = 'paid', payment_id = $1`, [payment.paymentId]),
+    },
+  })
+  shop.api.createId = () => paymentId
+
+  await shop.job()
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['old 5000'])
+  expect(shop.calls).toEqual(['paid'])
+  expect(await shop.listAlerts()).toEqual([])
+})
