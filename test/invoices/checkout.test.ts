@@ -1,8 +1,10 @@
 /** An invoice that is also paid through a checkout, or with `charge`. */
 import { RevisionRefusedError } from 'billonce'
 import { expect, test } from 'vitest'
+import { listWriteProblems } from '../../src/admin/write-problems.ts'
+import type { JournalEntry } from '../../src/core/model/entry/entry.ts'
 import { virtualTime } from '../support/world.ts'
-import { REF, Shop } from './shop.ts'
+import { REF, SCOPE, Shop } from './shop.ts'
 
 virtualTime()
 
@@ -81,6 +83,22 @@ test('does not replace the card of a waiting `charge` at the same price', async 
   expect(shop.calls).toEqual(['paid'])
 })
 
+test('the new price is charged even if the job that cancels a repriced `charge` cannot go on', async () => {
+  let loadsLeft = Infinity
+  const shop: Shop = new Shop({ table: { load: () => ((loadsLeft -= 1) < 0 ? undefined : { ...shop.invoice }) } })
+  shop.api.fault = 429
+  await shop.charge('one-off')
+  shop.update({ amount: 4000 })
+
+  loadsLeft = 1
+  expect(await shop.job()).toMatchObject({ status: 'canceled' })
+  loadsLeft = Infinity
+  shop.api.fault = undefined
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['old 4000'])
+})
+
 test('a declined `charge` is not followed by the saved card', async () => {
   const shop = new Shop()
 
@@ -102,3 +120,25 @@ test("a checkout's payment for an invoice that was voided meanwhile raises not-o
   expect(await shop.listAlerts()).toEqual(['not-owed pay_1'])
   expect(shop.calls).toEqual([])
 })
+
+test.for([0, 1])(
+  'if two payment sessions are paid, only the one that is not owed has an alert: %i',
+  async (surplus) => {
+    const shop = new Shop()
+    await shop.visitCheckout('one-off')
+    const [stored] = await shop.options.journal.history({ ...REF, scope: SCOPE })
+    const revisions = [0, 1].map(
+      (index) =>
+        ({
+          ...stored,
+          revision: index + 1,
+          receipt: { id: `pay_${index}`, reply: {} },
+          notes: index === surplus ? { isNotOwed: true } : {},
+        }) as JournalEntry,
+    )
+
+    const problems = revisions.flatMap((entry) => listWriteProblems(entry, revisions))
+
+    expect(problems).toMatchObject([{ reason: 'not-owed', detail: `pay_${surplus}` }])
+  },
+)

@@ -5,7 +5,7 @@ import type { InvoiceDecline } from 'billonce/invoices'
 import { expect, test } from 'vitest'
 import { HOUR_MS } from '../../src/core/util/time.ts'
 import { advanceTime, virtualTime } from '../support/world.ts'
-import { REF, SCOPE, Shop } from './shop.ts'
+import { ID, REF, SCOPE, Shop } from './shop.ts'
 
 virtualTime()
 
@@ -176,14 +176,53 @@ test('a scheduled mayRetryAt gives its try only to a job from that time on', asy
   expect(shop.api.presented).toEqual(['bad', 'bad'])
 })
 
-test('an onDeclined that allows a retry at once starts no loop', async () => {
-  const shop = new Shop({ table: { onDeclined: () => shop.update({ mayRetryAt: new Date(Date.now() + 1) }) } })
+test('an onDeclined that allows a retry at once starts no loop, even if it runs again', async () => {
+  const onDeclined = (): never => {
+    shop.update({ mayRetryAt: new Date(Date.now() + 1) })
+    throw new Error('The email was not sent.')
+  }
+  const shop: Shop = new Shop({ table: { onDeclined } })
   shop.update({ paymentMethod: 'bad' })
 
   await shop.job()
   await shop.work(120)
 
   expect(shop.api.presented).toEqual(['bad'])
+})
+
+test('a slow job does not open a further revision after another has sent the new card', async () => {
+  let loadMs = 0
+  const load = async () => {
+    await new Promise((resolve) => setTimeout(resolve, loadMs))
+    return { ...shop.invoice }
+  }
+  const shop: Shop = new Shop({ table: { load } })
+  shop.update({ paymentMethod: 'bad' })
+  await shop.job({})
+  shop.update({ paymentMethod: 'bad-too' })
+
+  loadMs = 5000
+  const slow = shop.invoices.collect(shop.openClient(), ID)
+  await advanceTime(1)
+  loadMs = 0
+  await shop.job({})
+
+  expect(await shop.wait(slow)).toMatchObject({ status: 'rejected', revision: 2 })
+  expect(shop.api.presented).toEqual(['bad', 'bad-too'])
+})
+
+test('does not charge the default card once the invoice has no card', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'default', customer: 'cus_1' })
+  shop.api.fault = 429
+  await shop.job()
+
+  shop.update({ paymentMethod: null })
+  shop.api.fault = undefined
+  await shop.work()
+
+  expect(shop.api.presented).toEqual([])
+  expect(shop.calls).toEqual(['declined no-card'])
 })
 
 test('the job throws if the same card is given again within its pause', async () => {

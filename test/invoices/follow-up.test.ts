@@ -1,5 +1,5 @@
 /** What happens to a stored charge without another job, and which alert a failing function raises. */
-import { OperationConflictError } from 'billonce'
+import { createBillingClient, OperationConflictError } from 'billonce'
 import { acknowledgeAlert, deliverAll, findAlerts, prune, recordEvidence } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import { expect, test } from 'vitest'
@@ -133,11 +133,13 @@ test("a job sends a charge to the dialect's corrected path", async () => {
 
 test('deliverAll also sends the charge that follows a new price', async () => {
   const shop = new Shop()
-  shop.api.fault = 429
-  await shop.job()
-  await shop.restart()
+  // A process that queues the charge, and ends before it has tried it.
+  const journal = { ...shop.options.journal, replace: () => new Promise<never>(() => {}) }
+  const other = createBillingClient({ ...shop.options, journal })
+  await shop.invoices.collect(other, ID, { background: true })
+  await shop.wait(other.close({ withinMs: 0 }))
   shop.update({ amount: 4000 })
-  shop.api.fault = undefined
+  await advanceTime(5 * 60_000)
 
   await shop.wait(deliverAll(shop.openClient()))
 
@@ -195,7 +197,7 @@ test('only an acknowledgment ends not-owed', async () => {
   await shop.run((billing) =>
     recordEvidence(billing, REF, { source: 'webhook', found: 'applied', receipt: { id: 'pay_1' } }),
   )
-  await shop.charge('3ds').catch(() => {})
+  await shop.charge('3ds')
   await advanceTime(1000)
   await shop.run((billing) => prune(billing, { bodiesAfterMs: 0 }))
   expect(await shop.listAlerts()).toEqual(['not-owed pay_1'])

@@ -161,6 +161,7 @@ export function testHistories(open: (options?: Pick<ShopOptions, 'table' | 'clie
       await shop.job()
       await shop.work()
       await shop.job()
+      await shop.charge('old')
 
       await expectEnd(shop, { charged: ['old 5000'], calls: [], alerts: ['not-owed pay_1'] })
     },

@@ -146,7 +146,7 @@ export class Shop {
 
   /** Charges the invoice's price without the layer. */
   charge(paymentMethod: string, options: Partial<WriteOptions<never>> = {}) {
-    const params = { amount: Number(this.invoice.amount), currency: 'usd', paymentMethod }
+    const params = { amount: Number(this.invoice.amount), currency: 'usd', paymentMethod, metadata: { invoice: ID } }
     return this.run((billing) => billing.charge(params, { operationId: ID, ...options }))
   }
 
