@@ -25,8 +25,8 @@ import { DAY_MS } from '../core/util/time.ts'
  *   `sendBeforeMs`, by default an hour for a charge, or 23 hours if a server has queued it.
  * - `refund-failed`: the customer did not get a refund.
  * - `undelivered`: a write, a payment attempt, a refund or an expired Checkout Session still has no result. Or a
- *   subscription, an invoice or Stripe's list of events could not be read. Or an open invoice cannot be charged, and
- *   `detail` is `no-card` or `zero-amount`.
+ *   subscription, an invoice or Stripe's list of events could not be read. Or an open invoice is not being charged, and
+ *   `detail` is `no-card`, `zero-amount` or `needs-job`.
  * - `callback-due`: a handler of `onSettled`, a callback of `stripePayments` such as `onPaid`, or its `grants` has not
  *   succeeded. Or a grant waits for a price that `grants.prices` lacks, and `detail` is `unlisted price_…`. Or a charge
  *   or a spend of credits has succeeded after its call had ended, and `detail` is `no-handler`. With `invoices`, `detail`

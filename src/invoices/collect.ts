@@ -25,12 +25,13 @@ import { isUpToDate, loadRow, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
 import { decideNextStep } from './next-step.ts'
 import type { NextStep } from './next-step.ts'
-import { createCall, describeDecline, NO_CARD, passOnLink, setNotes, ZERO_AMOUNT } from './steps.ts'
+import { createCall, describeDecline, passOnLink, setNotes } from './steps.ts'
 
 /** A call cancels, sends, and follows a decline with the next card. The handler does whatever is left after that. */
 const MAX_ROUNDS = 5
 /** The application's database may be ahead of the journal's clock, so a call waits for a `mayRetryAt` this near. */
 const MAX_RETRY_WAIT_MS = 10_000
+const NO_CARD = 'a card that was not declined. To be told of an invoice without one instead, pass onDeclined'
 
 export interface CollectCall {
   readonly id: string
@@ -151,7 +152,10 @@ async function takeStep(
       return await calls.continue(step.entry, { background, isCollected: true }, budget)
 
     case 'zero-amount':
-      return throwInvalid('invoice.amount', `must be ${ZERO_AMOUNT}`)
+      return throwInvalid(
+        'invoice.amount',
+        'must be above 0 while the invoice is open. billonce charges no invoice of 0, so close it yourself',
+      )
 
     case 'no-card':
       mustBe(table.onDeclined, 'invoice.paymentMethod', NO_CARD)
@@ -190,18 +194,17 @@ function assertCollectible(entry: JournalEntry, invoice: InvoiceFacts): void {
 
 /**
  * A customer may never finish 3-D Secure, and nothing follows a payment of `charge` or a checkout. Neither raises an
- * alert, so the invoice's own card and price would wait unnoticed.
+ * alert, so the invoice would stay open unnoticed if that payment failed.
  */
 function assertNotInTheWay(entry: JournalEntry, invoice: InvoiceFacts): void {
   if (invoice.status !== 'open' || !isOpen(entry)) return
 
   const isOwn = entry.notes?.isCollected === true
   const isWithCustomer = entry.state === 'accepted' && entry.progress === 'requires_action'
-  const isUpToTheCustomer = !isOwn && !invoice.hasCard
   const goesOn = isOwn
     ? !isWithCustomer || isUpToDate(entry, invoice)
     : !isCheckoutTry(entry) && isUpToDate(entry, invoice)
-  if (goesOn || isUpToTheCustomer) return
+  if (goesOn) return
 
   throw new RevisionRefusedError(
     `${describeOperation(entry)} is still open, but is a checkout's payment, or has another card or price than its invoice. Call again once it has ended. If it waits for the customer, you can cancel it at the billing API.`,

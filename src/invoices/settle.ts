@@ -21,20 +21,30 @@ import { isOpenFor, isPaidBy, loadRow, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
 import { decideNextStep, mayBeDecline } from './next-step.ts'
 import type { NextStep } from './next-step.ts'
-import { createCall, describeDecline, NO_CARD, setNotes, ZERO_AMOUNT } from './steps.ts'
+import { createCall, describeDecline, setNotes } from './steps.ts'
 
 type UnpaidEntry = RejectedEntry | CanceledEntry
 
+/** What the log advises for an open invoice that nothing charges. */
+const REMINDERS = {
+  'invoice-changed': 'The invoice has changed since the call of charge. Run its job, or close it.',
+  'needs-job': 'Run its job, or close it.',
+  'no-card': 'It has no card that can be charged. Store one and run its job, or close it.',
+  'zero-amount': 'Its amount is not above 0, so close it.',
+}
+
 export async function settle(collector: Collector, settled: JournalEntry): Promise<void> {
   if (settled.state === 'succeeded') return await applyPayment(collector, settled)
-  // The page shows a try's failure, and only its customer starts the next one.
-  if (isCheckoutTry(settled)) return
 
   // As in `collect`, the journal is read before the invoice.
   const { journal } = collector.client
   const revisions = await journal.findRevisions(settled)
   const entry = revisions.at(-1)
   if (entry?.key !== settled.key) return
+
+  // The page shows a try's failure, and only its customer starts the next one.
+  const wasCollected = revisions.some(({ notes }) => notes?.isCollected)
+  if (isCheckoutTry(entry) && !wasCollected) return
 
   // An expired charge has its alert, and one that `cancel` has stopped stays stopped.
   if (entry.state !== 'rejected' && !(entry.state === 'canceled' && entry.by === 'superseded')) return
@@ -44,10 +54,15 @@ export async function settle(collector: Collector, settled: JournalEntry): Promi
   const facts = entry.state === 'rejected' ? { ...invoice, mayRetryAtMs: undefined } : invoice
   const step = decideNextStep(revisions, facts, journal.clock.nowMs())
 
-  if (step.kind === 'report') await setNotes(collector, entry, { unseen: undefined })
-  else if (step.kind === 'continue') return
-  else if (entry.notes?.isCollected) await followUp(collector, entry, revisions, step)
-  else await reportOwnCharge(collector, entry, revisions)
+  if (step.kind === 'continue') return
+  if (step.kind === 'report') {
+    // A try's alert is about the shop's set-up, whatever has become of the invoice.
+    if (!isCheckoutTry(entry)) await setNotes(collector, entry, { unseen: undefined })
+  } else if (entry.notes?.isCollected) await followUp(collector, entry, revisions, step)
+  else if (entry.state === 'canceled') await remind(collector, entry, 'invoice-changed')
+  else if (collector.table.onDeclined && mayBeDecline(entry) && !isCheckoutTry(entry))
+    await reportDecline(collector, entry, entry, revisions)
+  else if (wasCollected) await carryOverAlert(collector, entry, step)
 }
 
 async function applyPayment(collector: Collector, entry: SucceededEntry): Promise<void> {
@@ -88,8 +103,7 @@ async function followUp(
   const isCanceled = entry.state === 'canceled' || entry.rejection.code === 'superseded'
   if (!isDecline && !isCanceled) return await raiseRejected(collector, entry)
 
-  if (step.kind === 'zero-amount')
-    return await blame(collector, entry, 'zero-amount', () => mustBe(false, 'invoice.amount', ZERO_AMOUNT))
+  if (step.kind === 'zero-amount') return await remind(collector, entry, 'zero-amount')
 
   if (step.kind === 'send') {
     // Whoever has recorded "not applied" may be billing by hand, and a customer who has opened the checkout may be paying
@@ -102,23 +116,24 @@ async function followUp(
   await reportDecline(collector, entry, mayBeDecline(declined) ? declined : undefined, revisions)
 }
 
-/** The caller of `charge` has chosen this card, so no other payment follows by itself. */
-async function reportOwnCharge(
-  collector: Collector,
-  entry: UnpaidEntry,
-  revisions: readonly JournalEntry[],
-): Promise<void> {
-  // A cancellation has no alert of its own. This raises one until the invoice is charged or closed.
-  if (entry.state === 'canceled')
-    return await blame(collector, entry, 'invoice-changed', () => {
-      const why = 'was canceled because its invoice has changed, and that is still open. Charge it again, or close it.'
-      throw new OperationConflictError(`${describeOperation(entry)} ${why}`, {
-        fields: [],
-        entry: toEntryGlimpse(entry),
-      })
-    })
+/**
+ * A payment of `charge` or a checkout has failed. It has ended the alert of the collected charge before it, although the
+ * invoice is still open. No other payment follows by itself, because its caller or customer has chosen the card.
+ */
+async function carryOverAlert(collector: Collector, entry: UnpaidEntry, step: NextStep): Promise<void> {
+  if (step.kind === 'zero-amount') return await remind(collector, entry, 'zero-amount')
 
-  if (collector.table.onDeclined && mayBeDecline(entry)) await reportDecline(collector, entry, entry, revisions)
+  const needsCard = step.kind === 'no-card' || (step.kind === 'rejected' && mayBeDecline(step.entry))
+  if (!needsCard) await remind(collector, entry, 'needs-job')
+  else if (!collector.table.onDeclined) await remind(collector, entry, 'no-card')
+}
+
+/** Keeps the handler due, which raises an alert. So the alert ends by itself once the invoice is charged or closed. */
+function remind(collector: Collector, entry: JournalEntry, fault: keyof typeof REMINDERS): Promise<never> {
+  return blame(collector, entry, fault, () => {
+    const message = `${describeOperation(entry)} has ended unpaid, and its invoice is still open. ${REMINDERS[fault]}`
+    throw new OperationConflictError(message, { fields: [], entry: toEntryGlimpse(entry) })
+  })
 }
 
 /** @param declined the revision whose card the invoice still has, or `undefined` if it has no card */
@@ -134,7 +149,7 @@ async function reportDecline(
     await blame(collector, entry, 'onDeclined', () => onDeclined(entry.operationId, decline))
     await setNotes(collector, entry, { unseen: undefined })
   } else if (entry.state === 'rejected') await raiseRejected(collector, entry)
-  else await blame(collector, entry, 'no-card', () => mustBe(false, 'invoice.paymentMethod', NO_CARD))
+  else await remind(collector, entry, 'no-card')
 }
 
 async function storeNextCharge(

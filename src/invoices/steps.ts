@@ -15,9 +15,6 @@ import { mayBeDecline } from './next-step.ts'
 import type { NextStep } from './next-step.ts'
 import type { InvoiceDecline } from './options.ts'
 
-export const ZERO_AMOUNT = 'above 0 while the invoice is open. billonce charges no invoice of 0, so close it yourself'
-export const NO_CARD = 'a card that was not declined. To be told of an invoice without one instead, pass onDeclined'
-
 /** @throws {InvalidInputError} a value of the invoice cannot be charged, such as its currency */
 export function createCall(
   { client }: Collector,

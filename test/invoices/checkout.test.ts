@@ -58,6 +58,42 @@ test("the job throws while the checkout's payment is open, and charges once that
   expect(shop.api.charged).toEqual(['old 5000'])
 })
 
+test("asks for a card once the checkout's payment has failed, if the job has met that payment", async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: null })
+  await shop.visitCheckout('3ds')
+
+  await expect(shop.job()).rejects.toThrow(RevisionRefusedError)
+  shop.api.payments[0]!.status = 'declined'
+  await shop.work()
+  await shop.job()
+
+  expect(shop.calls).toEqual(['declined no-card'])
+})
+
+test.for([
+  ['declined', 'undelivered no-card'],
+  ['not applied', 'undelivered needs-job'],
+])('a failed payment in the checkout does not hide a charge that was %s', async ([end, alert]) => {
+  const shop = new Shop({ table: { onDeclined: undefined } })
+  shop.update({ paymentMethod: end === 'declined' ? 'bad' : 'old' })
+  if (end === 'not applied') shop.api.fault = 503
+  await shop.job()
+  shop.update({ amount: 4000 })
+  await shop.work()
+  shop.api.fault = undefined
+  if (end === 'not applied') await shop.recordNotApplied()
+
+  await shop.visitCheckout('bad-too')
+  await shop.work()
+  expect(await shop.listAlerts()).toEqual([alert])
+  expect(shop.api.charged).toEqual([])
+
+  await shop.visitCheckout('one-off')
+  await shop.work()
+  expect(await shop.listAlerts()).toEqual([])
+})
+
 test('tells onDeclined if the checkout has just had the saved card declined', async () => {
   const shop = new Shop()
   shop.update({ paymentMethod: 'bad' })

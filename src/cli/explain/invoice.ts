@@ -52,6 +52,16 @@ const INVOICE_FAULTS: Readonly<Record<string, Advice>> = {
     choices: [["If it is owed, run the invoice's job. Otherwise close the invoice"]],
     notes: [ENDS_BY_ITSELF],
   },
+  'needs-job': {
+    summary:
+      "Its invoice is still open after a payment with another card has failed. That invoice's own charge had not been finished.",
+    choices: [
+      [
+        "If it is owed, set the invoice's mayRetryAt to now unless its card was declined, and run its job. Otherwise close the invoice",
+      ],
+    ],
+    notes: [ENDS_BY_ITSELF],
+  },
   'invalid-invoice': {
     summary: 'Its invoice is missing, or has a value that billonce cannot use. The charge may have been paid.',
     warning: DO_NOT_CHARGE,
