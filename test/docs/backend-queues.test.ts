@@ -36,8 +36,8 @@ const createOrder = (amount: number, paymentMethod = 'pm_1') => ({
 })
 
 const ORDERS = Array.from({ length: 50 }, (_, index) => createOrder(1000 + index))
-/** Each of the two replicas runs ten jobs at a time. */
-const RUNNING_JOBS = 20
+/** A replica sends eight charges at a time, so this many take both. */
+const RUNNING_CHARGES = 9
 
 /** Long enough for a lease to expire, in case a process could not release it. */
 const waitFor = (check: () => unknown) => vi.waitFor(check, { timeout: 150_000, interval: 250 })
@@ -88,7 +88,8 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   /** Inserts the new invoices, and queues a job for each order. */
   async function add(orders: readonly Order[]) {
     await query(
-      `INSERT INTO invoices SELECT * FROM json_to_recordset($1) AS (id text, amount int, currency text, "paymentMethod" text)
+      `INSERT INTO invoices (id, amount, currency, payment_method)
+       SELECT * FROM json_to_recordset($1) AS (id text, amount int, currency text, "paymentMethod" text)
        ON CONFLICT DO NOTHING`,
       JSON.stringify(orders),
     )
@@ -97,7 +98,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   }
 
   async function storeCard({ id, paymentMethod }: Order) {
-    await query('UPDATE invoices SET payment_method = $2, try_again = true WHERE id = $1', id, paymentMethod)
+    await query('UPDATE invoices SET payment_method = $2, may_retry_at = now() WHERE id = $1', id, paymentMethod)
   }
 
   async function listOrders(event: 'shipped' | 'asked') {
@@ -114,7 +115,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
     responsesReleased = new Promise((resolve) => (release = resolve))
 
     await add(ORDERS)
-    await waitFor(() => expect(api.ledger.effects.length).toBeGreaterThanOrEqual(RUNNING_JOBS))
+    await waitFor(() => expect(api.ledger.effects.length).toBeGreaterThanOrEqual(RUNNING_CHARGES))
     return release
   }
 
@@ -232,8 +233,6 @@ describe('pg-boss', () => {
       ...USE_PG_BOSS,
       ['retryDelay: 5', 'retryDelay: 1'],
       ['withinMs: 8000', 'withinMs: 500'],
-      // A decline that arrives after the deadline raises an alert, so a busy machine needs this long.
-      ['deadlineMs: 15_000', 'deadlineMs: 10_000'],
       ['  journal,', '  journal, retry: { maxAttempts: 2, baseDelayMs: 50 },'],
     ])
     // Inside the repository, so that the imports resolve.

@@ -14,7 +14,7 @@ export function useInvoices() {
   }, 120_000)
   beforeEach(async () => {
     await pglite.exec(`TRUNCATE invoices, orders;
-      INSERT INTO invoices VALUES ('order-991', 5000, 'usd', 'pm_1');
+      INSERT INTO invoices (id, amount, currency, payment_method) VALUES ('order-991', 5000, 'usd', 'pm_1');
       INSERT INTO orders VALUES ('order-991', 5000, 'usd')`)
   })
   afterAll(() => pglite.close())

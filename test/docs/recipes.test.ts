@@ -7,7 +7,6 @@ import { readFile } from './markdown.ts'
 
 /** For each recipe, a file in test/ that runs its code and asserts the result. Compiling the code is not enough. */
 const RUN_BY = {
-  'another-card': 'docs/another-card',
   'aws-lambda': 'docs/serverless',
   axios: 'docs/own-api',
   'browser-dialect': 'docs/browser-client',
@@ -34,7 +33,8 @@ const RUN_BY = {
   'job-queues': 'docs/alert-checks',
   'lago-seats': 'usage/usage',
   'offline-till': 'docs/offline',
-  'queue-invoices': 'docs/client',
+  'another-card': 'docs/another-card',
+  'payment-link': 'docs/payment-link',
   'reconcile-checkout': 'docs/card-providers',
   'renewals-job': 'docs/saved-cards',
   'replace-charges': 'docs/runbooks',
