@@ -94,6 +94,17 @@ test.for([
   expect(await shop.listAlerts()).toEqual([])
 })
 
+test('a page that gets no link for 3-D Secure does not end its alert', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: '3ds' })
+  shop.api.onPayment = () => shop.update({ amount: 4000 })
+  await shop.job()
+
+  await shop.visitCheckout()
+
+  expect(await shop.listAlerts()).toEqual(['action-required requires_action'])
+})
+
 test('tells onDeclined if the checkout has just had the saved card declined', async () => {
   const shop = new Shop()
   shop.update({ paymentMethod: 'bad' })
