@@ -2,6 +2,6 @@
 import { join } from 'node:path'
 import { loadBundled } from '../support/load-bundled.ts'
 
-export const { explain, runPlan, runLivenessPlan, runPinnedPlan } = await loadBundled<typeof import('./run-plan.ts')>(
-  join(import.meta.dirname, 'run-plan.ts'),
-)
+export const { explain, runCollectPlan, runPlan, runLivenessPlan, runPinnedPlan } = await loadBundled<
+  typeof import('./run-plan.ts')
+>(join(import.meta.dirname, 'run-plan.ts'))

@@ -1,7 +1,7 @@
 /** A journal on a simulated disk that outlives its processes. Any journal call can be made to fail, hang or crash. */
 import { memoryJournal } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
-import type { Process } from './process.ts'
+import type { Timeline } from './timeline.ts'
 
 /** With `late`, the call reports a failure but takes effect a while later. */
 export const JOURNAL_FAULTS = [
@@ -17,6 +17,17 @@ export type JournalFaultKind = (typeof JOURNAL_FAULTS)[number]
 
 /** The delay of a `late` write. */
 const LATE_MS = 3000
+
+/** What a journal needs of the process that opens it. */
+export interface JournalUser {
+  readonly owner: string
+  readonly isAlive: boolean
+  readonly line: Timeline
+  takeFault(place: 'journal'): string | undefined
+  note(text: string): void
+  crash(): void
+  isGone(owner: string): boolean
+}
 
 /** Storage shared by several processes. */
 export class Disk {
@@ -62,7 +73,7 @@ export class Transaction {
 const never = (): Promise<never> => new Promise(() => {})
 
 /** One process's connection to the journal. */
-export function openJournal(disk: Disk, process: Process): JournalStore {
+export function openJournal(disk: Disk, process: JournalUser): JournalStore {
   const { store } = disk
   const call = <T>(name: string, action: () => Promise<T>): Promise<T> => {
     if (!process.isAlive) return never()
@@ -75,7 +86,7 @@ export function openJournal(disk: Disk, process: Process): JournalStore {
       case 'fails-but-written':
         return action().then(() => Promise.reject(new Error('The answer was lost.')))
       case 'late':
-        process.network.line.after(LATE_MS, () => void action())
+        process.line.after(LATE_MS, () => void action())
         return Promise.reject(new Error('No answer in time.'))
       case 'hangs':
         return never()
@@ -112,7 +123,7 @@ export function openJournal(disk: Disk, process: Process): JournalStore {
 }
 
 /** Never settles if the process has crashed meanwhile. */
-async function unlessCrashed<T>(process: Process, work: Promise<T>): Promise<T> {
+async function unlessCrashed<T>(process: JournalUser, work: Promise<T>): Promise<T> {
   const result = await work
   return process.isAlive ? result : await never()
 }

@@ -10,7 +10,7 @@ import { createTransport } from '../../src/core/transport/transport.ts'
 import { seeded } from '../support/seeded.ts'
 import { type Disk, openJournal } from './journal.ts'
 import type { Network } from './network.ts'
-import type { Machine } from './timeline.ts'
+import type { Machine, Timeline } from './timeline.ts'
 
 export const SCOPE = 'org_42'
 
@@ -76,7 +76,7 @@ export class Process {
         credentials: () => ({ scope: String(this.login), headers: { authorization: String(this.login) } }),
         ...options,
       },
-      this.#runtime(send, others.size),
+      createRuntime(this, place, send, others.size),
     )
   }
 
@@ -100,7 +100,11 @@ export class Process {
   }
 
   touch(forMs = 0): void {
-    this.touchedAtMs = Math.max(this.touchedAtMs, this.network.line.nowMs + forMs)
+    this.touchedAtMs = Math.max(this.touchedAtMs, this.line.nowMs + forMs)
+  }
+
+  get line(): Timeline {
+    return this.network.line
   }
 
   get isTroubled(): boolean {
@@ -128,33 +132,38 @@ export class Process {
     this.touch(60_000)
     return fault.how
   }
+}
 
-  #runtime(send: typeof fetch, seed: number): Runtime {
-    const { machine, isBrowser } = this.place
-    const timer = (ms: number, wake: () => void): (() => void) => machine.timer(ms, () => this.isAlive && wake())
-    return {
-      nowMs: () => machine.wallMs,
-      monotonicMs: () => machine.monotonicMs,
-      random: seeded(seed),
-      timer,
-      async sleep(ms, signal) {
-        if (signal.aborted || ms <= 0) return
-        await new Promise<void>((resolve) => {
-          const wake = (): void => {
-            stop()
-            signal.removeEventListener('abort', wake)
-            resolve()
-          }
-          const stop = timer(ms, wake)
-          signal.addEventListener('abort', wake)
-        })
-      },
-      transport: createTransport(send),
-      isOnline: () => machine.isOnline,
-      onWake: (listener) => machine.onWake(() => this.isAlive && listener(false)),
-      isPage: () => false,
-      maySendTwice: () => isBrowser,
-      origin: () => undefined,
-    }
+/** The clocks, timers and transport of a process. Its timers stop when it crashes. */
+export function createRuntime(
+  process: { readonly isAlive: boolean },
+  { machine, isBrowser }: Pick<Place, 'isBrowser' | 'machine'>,
+  send: typeof fetch,
+  seed: number,
+): Runtime {
+  const timer = (ms: number, wake: () => void): (() => void) => machine.timer(ms, () => process.isAlive && wake())
+  return {
+    nowMs: () => machine.wallMs,
+    monotonicMs: () => machine.monotonicMs,
+    random: seeded(seed),
+    timer,
+    async sleep(ms, signal) {
+      if (signal.aborted || ms <= 0) return
+      await new Promise<void>((resolve) => {
+        const wake = (): void => {
+          stop()
+          signal.removeEventListener('abort', wake)
+          resolve()
+        }
+        const stop = timer(ms, wake)
+        signal.addEventListener('abort', wake)
+      })
+    },
+    transport: createTransport(send),
+    isOnline: () => machine.isOnline,
+    onWake: (listener) => machine.onWake(() => process.isAlive && listener(false)),
+    isPage: () => false,
+    maySendTwice: () => isBrowser,
+    origin: () => undefined,
   }
 }

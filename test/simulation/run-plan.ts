@@ -1,4 +1,7 @@
-/** Runs a plan of either simulation and returns the invariants that it violated. */
+/** Runs a plan of one of the simulations and returns the invariants that it violated. */
+import { findViolations as findCollectViolations } from './collect/invariants.ts'
+import type { Plan as CollectPlan } from './collect/plan.ts'
+import { World as CollectWorld } from './collect/world.ts'
 import { findViolations } from './invariants.ts'
 import { findExceededBounds, findViolations as findLivenessViolations } from './liveness/invariants.ts'
 import type { Plan as LivenessPlan } from './liveness/plan.ts'
@@ -24,6 +27,12 @@ export async function runLivenessPlan(plan: LivenessPlan): Promise<Result<Livene
   return { world, broken: findLivenessViolations(world) }
 }
 
+export async function runCollectPlan(plan: CollectPlan): Promise<Result<CollectWorld>> {
+  const world = new CollectWorld(plan)
+  await world.play()
+  return { world, broken: findCollectViolations(world) }
+}
+
 /** Also checks delay, cost and fairness, which a new seed may exceed by chance. */
 export async function runPinnedPlan(plan: LivenessPlan): Promise<Result<LivenessWorld>> {
   const { world, broken } = await runLivenessPlan(plan)
@@ -31,7 +40,7 @@ export async function runPinnedPlan(plan: LivenessPlan): Promise<Result<Liveness
 }
 
 /** Shrinks a failing plan and prints the shortest scenario that violates the same invariant. */
-export async function explain<P extends Plan | LivenessPlan>(
+export async function explain<P extends Plan | LivenessPlan | CollectPlan>(
   run: (plan: P) => Promise<Result<{ readonly history: readonly string[] }>>,
   plan: P,
   broken: string,

@@ -1,0 +1,215 @@
+/**
+ * A person who answers alerts. They look the truth up at the API and in the table, and then take one of the choices that
+ * `billonce alerts` prints. They run only a command that the printed step offers.
+ */
+import { acknowledgeAlert, findAlerts, recordEvidence, retryOperation } from 'billonce/admin'
+import type { EntryAlert } from 'billonce/admin'
+import type { JournalEntry } from 'billonce/extend'
+import { listCommands } from '../../../src/cli/explain/advice.ts'
+import { adviseOnAlert } from '../../../src/cli/explain/alert.ts'
+import { seeded } from '../../support/seeded.ts'
+import { Worker } from './worker.ts'
+import type { World } from './world.ts'
+
+const SIGNED = { by: 'Ada', why: 'checked' }
+
+/** One alert, while support works on it. */
+interface Ticket {
+  readonly alert: EntryAlert
+  readonly entry: JournalEntry
+  readonly commands: readonly string[]
+  /** The process of the command line, with the application's config. */
+  readonly command: Worker
+  readonly random: () => number
+}
+
+export class Support {
+  /** Every alert that support has seen. */
+  readonly alerts: EntryAlert[] = []
+  /** The payments whose order support has shipped. */
+  readonly shipped = new Set<string>()
+  /** When support began to record "not applied" for a charge without a result. */
+  readonly decisions: { readonly invoice: string; readonly key: string; readonly atMs: number }[] = []
+  isBusy = false
+  readonly #world: World
+
+  constructor(world: World) {
+    this.#world = world
+  }
+
+  /** @param olderThanMs as the flag `--older-than` */
+  async listAlerts(olderThanMs?: number): Promise<EntryAlert[]> {
+    const alerts = (await findAlerts(this.#world.store, { olderThanMs })).filter((alert) => 'key' in alert)
+    for (const { reason } of alerts) this.#world.count(`alert ${reason}`)
+
+    this.alerts.push(...alerts)
+    return alerts
+  }
+
+  async answerAlerts(choice: number): Promise<void> {
+    if (this.isBusy) return
+    this.isBusy = true
+
+    const random = seeded(choice)
+    const command = new Worker(this.#world, undefined)
+    for (const alert of await this.listAlerts(0)) {
+      const entry = (await this.#world.store.get(alert.endpoint, alert.key))!
+      const commands = listCommands(adviseOnAlert(alert, entry))
+      command.note(`alert ${alert.reason} ${alert.detail} for ${alert.operationId} (${alert.key.slice(0, 4)})`)
+
+      // A command may be refused, for example because it comes too early. The alert then stays for the next visit.
+      await this.#answer({ alert, entry, commands, command, random }).catch((error: unknown) => {
+        if (!(error instanceof Error && 'code' in error)) throw error
+        command.note(`is refused: ${error.message}`)
+      })
+    }
+
+    await command.client.close()
+    this.isBusy = false
+  }
+
+  async #answer(ticket: Ticket): Promise<void> {
+    const { alert, commands, entry, random } = ticket
+    const { table } = this.#world
+    const id = alert.operationId
+
+    if (alert.reason === 'not-owed') return await this.#keepOrRefund(ticket)
+    if (alert.detail === 'zero-amount') return this.#close(id)
+    if (alert.detail === 'no-card') return random() < 0.5 ? this.#close(id) : this.#getCard(ticket)
+    if (['invoice-changed', 'needs-job'].includes(alert.detail))
+      return random() < 0.5 ? this.#close(id) : this.#runJob(ticket)
+    if (alert.reason === 'callback-due') return
+
+    const asksForResult = commands.includes('not-applied') && commands.some((name) => name.startsWith('applied'))
+    if (asksForResult && (entry.state !== 'rejected' || entry.contradiction)) return await this.#recordResult(ticket)
+    if (alert.reason === 'action-required') return await this.#endOrPassOnLink(ticket)
+
+    if (alert.reason !== 'rejected' && alert.reason !== 'expired' && alert.reason !== 'unknown') return
+    if (alert.isCheckoutTry || table.get(id).status !== 'open') return await this.#acknowledge(ticket)
+    await this.#billUnpaid(ticket)
+  }
+
+  async #keepOrRefund(ticket: Ticket): Promise<void> {
+    const { api, table } = this.#world
+    const id = ticket.alert.operationId
+    const payment = api.payments.find((one) => one.id === ticket.alert.detail)!
+    const { status, paymentId } = table.get(id)
+
+    const canKeep = payment.status === 'paid' && status !== 'paid'
+    if ((status === 'paid' && paymentId === payment.id) || (canKeep && ticket.random() < 0.4)) {
+      this.#act('keeps a payment')
+      table.update(id, { status: 'paid', paymentId: payment.id, amount: payment.request.amount })
+      this.shipped.add(payment.id)
+    } else {
+      this.#act('refunds a payment')
+      payment.status = 'refunded'
+      this.#close(id)
+    }
+    await this.#acknowledge(ticket)
+  }
+
+  async #recordResult(ticket: Ticket): Promise<void> {
+    const { api, line } = this.#world
+    const { key, operationId: id, isCheckoutTry } = ticket.alert
+    const payment = api.findByKey(key)
+
+    if (payment?.status === 'paid') {
+      this.#act('records applied')
+      const receipt = { id: payment.id, ...(isCheckoutTry && { amount: payment.request.amount, currency: 'usd' }) }
+      await recordEvidence(ticket.command.client, { key }, { source: 'decision', ...SIGNED, found: 'applied', receipt })
+      return
+    }
+
+    // "It had no effect and never will" has to be true.
+    if (api.requests.some((request) => request.key === key && request.isInTransit)) return
+    if (payment) api.end(payment, 'declined')
+
+    const billsByHand = !isCheckoutTry && ticket.random() < 0.35
+    if (billsByHand) this.#billByHand(id)
+
+    this.#act('records not applied')
+    const atMs = line.nowMs
+    await recordEvidence(ticket.command.client, { key }, { source: 'decision', ...SIGNED, found: 'not-applied' })
+    if (ticket.entry.state === 'unknown') this.decisions.push({ invoice: id, key, atMs })
+
+    // Otherwise the alert `rejected` has to remind them.
+    if (!billsByHand && !isCheckoutTry && ticket.random() < 0.4) this.#runJob(ticket)
+  }
+
+  async #endOrPassOnLink(ticket: Ticket): Promise<void> {
+    const { api, plan, table } = this.#world
+    const payment = api.findByKey(ticket.alert.key)
+    if (payment?.status !== 'requires_action') return
+
+    const { status, amount, paymentMethod } = table.get(ticket.alert.operationId)
+    if (status === 'open' && amount === payment.request.amount && paymentMethod === payment.request.card)
+      return plan.setting.hasOnActionRequired ? this.#runJob(ticket) : undefined
+
+    this.#act('cancels 3-D Secure')
+    api.end(payment, 'declined')
+    await this.#acknowledge(ticket)
+  }
+
+  /** The charge of an open invoice has ended unpaid. */
+  async #billUnpaid(ticket: Ticket): Promise<void> {
+    const { alert, command, commands, entry, random } = ticket
+    const { table } = this.#world
+    const id = alert.operationId
+    const roll = random()
+
+    if (roll < 0.3 || table.get(id).amount === 0) {
+      this.#billByHand(id)
+      return await this.#acknowledge(ticket)
+    }
+
+    const retry = commands.find((name) => name.startsWith('retry'))
+    if (retry && (roll < 0.65 || entry.state === 'unknown')) {
+      this.#act('retries')
+      const options = { ...SIGNED, keepAlert: true, notSentElsewhere: retry === 'retry-unshared' }
+      await this.#world.ask('retry', id, () => retryOperation(command.client, { key: alert.key }, options))
+      return
+    }
+
+    if (alert.retryObstacles?.includes('declined') || table.get(id).paymentMethod === null) return this.#getCard(ticket)
+
+    // "If an attempt got a decline or an error, set mayRetryAt to now first."
+    if (entry.state === 'rejected' && entry.attempts.some(({ status }) => status !== undefined && status >= 400))
+      table.giveCard(id, table.get(id).paymentMethod)
+    this.#runJob(ticket)
+  }
+
+  #getCard(ticket: Ticket): void {
+    this.#act('gets a card')
+    this.#world.table.giveCard(ticket.alert.operationId, 'spare')
+    this.#runJob(ticket)
+  }
+
+  #runJob({ alert, random }: Ticket): void {
+    this.#act('runs the job')
+    void this.#world.runJob(0, alert.operationId, random() < 0.5)
+  }
+
+  #billByHand(id: string): void {
+    const { status, amount } = this.#world.table.get(id)
+    if (status !== 'open' || amount === 0) return this.#close(id)
+
+    this.#act('bills by hand')
+    this.#world.table.payOutside(id, 'hand')
+  }
+
+  #close(id: string): void {
+    if (this.#world.table.get(id).status === 'open') this.#world.table.update(id, { status: 'void' })
+  }
+
+  async #acknowledge({ alert, command, commands }: Ticket): Promise<void> {
+    if (!commands.includes('acknowledge')) return
+
+    this.#act('acknowledges')
+    await acknowledgeAlert(command.client, alert, SIGNED)
+  }
+
+  #act(action: string): void {
+    this.#world.note(`support ${action}`)
+    this.#world.count(`support ${action}`)
+  }
+}
