@@ -150,6 +150,14 @@ test.for(['a response', 'a webhook'])('without onDeclined, a decline by %s raise
   await expect(shop.run((billing) => deliverAll(billing))).rejects.toThrow(DeliveryIncompleteError)
 })
 
+test('without onDeclined, deliverAll also throws for a declined `charge`', async () => {
+  const shop = new Shop({ table: { onDeclined: undefined } })
+
+  await shop.charge('bad', { background: true })
+
+  await expect(shop.run((billing) => deliverAll(billing))).rejects.toThrow(DeliveryIncompleteError)
+})
+
 test('a card that is given while the old one is being declined is sent without another job', async () => {
   const shop = new Shop()
   shop.update({ paymentMethod: 'bad' })
