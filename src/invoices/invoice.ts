@@ -22,19 +22,20 @@ export interface Collector {
   readonly client: ClientInternals
 }
 
-export interface OpenInvoice {
-  readonly status: 'open'
+interface InvoiceBase {
   readonly paymentId: string | undefined
-  /** With `true` and no `params.paymentMethod`, the customer's default card is meant. */
-  readonly hasCard: boolean
+  /** The saved card, `DEFAULT_CARD`, or `undefined` if there is none. */
+  readonly card: string | undefined
+}
+
+export interface OpenInvoice extends InvoiceBase {
+  readonly status: 'open'
   readonly mayRetryAtMs: number | undefined
   readonly params: ChargeParams
 }
 
 /** An invoice whose values have been validated. A closed one needs no valid price or card. */
-export type InvoiceFacts =
-  | OpenInvoice
-  | { readonly status: Exclude<InvoiceStatus, 'open'>; readonly paymentId: string | undefined }
+export type InvoiceFacts = OpenInvoice | (InvoiceBase & { readonly status: Exclude<InvoiceStatus, 'open'> })
 
 /** @throws if `load` throws or takes too long */
 export async function loadRow({ table, client }: Collector, id: string): Promise<Invoice | null | undefined> {
@@ -63,16 +64,17 @@ export function parseInvoice(id: string, row: Invoice | null | undefined): Invoi
   const isId = typeof givenId === 'string' || typeof givenId === 'number' || typeof givenId === 'bigint'
   mustBe(isId || givenId === null, 'invoice.paymentId', 'what markPaid has stored, or else null')
   const paymentId = (isId && givenId && normalizeId(String(givenId))) || undefined
-  if (status !== 'open') return { status, paymentId }
+  const givenCard: unknown = parseObjectId(row.paymentMethod)
+  const card = (typeof givenCard === 'string' && givenCard) || undefined
+  if (status !== 'open') return { status, paymentId, card }
 
   const amount = parseAmount(row.amount as number)
   mustBe(Number.isSafeInteger(amount), 'invoice.amount', 'a whole number of minor units, such as 4999 for 49.99 USD')
   mustBe(typeof currency === 'string', 'invoice.currency', 'a string')
 
-  const card: unknown = parseObjectId(row.paymentMethod)
   const customer = parseObjectId(row.customer) ?? undefined
   mustBe(
-    typeof card === 'string' || card === null,
+    typeof givenCard === 'string' || givenCard === null,
     'invoice.paymentMethod',
     `the ID of a saved card, '${DEFAULT_CARD}' for the customer's default card, or null if there is no card`,
   )
@@ -81,13 +83,13 @@ export function parseInvoice(id: string, row: Invoice | null | undefined): Invoi
   return {
     status,
     paymentId,
-    hasCard: Boolean(card),
+    card,
     mayRetryAtMs: row.mayRetryAt ? readTimeMs(row.mayRetryAt, 'invoice.mayRetryAt') : undefined,
     params: {
       amount,
       currency,
       customer,
-      paymentMethod: card && card !== DEFAULT_CARD ? card : undefined,
+      paymentMethod: card === DEFAULT_CARD ? undefined : card,
       description: row.description || undefined,
       metadata: row.metadata ?? { invoice: id },
     },
@@ -106,7 +108,7 @@ export function isPaidBy({ paymentId }: InvoiceFacts, receiptId: string): boolea
 /** Whether the charge was stored with the invoice's present values of these fields. That works after pruning too. */
 export function matches(
   charge: JournalEntry,
-  { params }: OpenInvoice,
+  { params }: { readonly params: Partial<ChargeParams> },
   names: readonly (keyof ChargeParams)[],
 ): boolean {
   const fields = Object.fromEntries(names.map((name) => [name, params[name]])) as JsonObject
@@ -122,16 +124,26 @@ export function isOpenFor(charge: JournalEntry, invoice: InvoiceFacts): boolean 
 /** Whether the invoice is open, and has this charge's price, customer and card. */
 export function isUpToDate(charge: JournalEntry, invoice: InvoiceFacts): boolean {
   // Without a card, the parameters look like those for the default card.
-  if (invoice.status !== 'open' || !invoice.hasCard) return false
+  if (invoice.status !== 'open' || !invoice.card) return false
   return matches(charge, invoice, ['amount', 'currency', 'customer', 'paymentMethod'])
 }
 
 /** Whether a stored charge may be sent as it is. */
 export function isStillWanted(charge: DeliverableEntry, invoice: InvoiceFacts): boolean {
-  // A webhook has recorded this very charge, so a retry only fetches its receipt. A checkout has a webhook of its own.
-  const mayHaveWorked = charge.state === 'sending'
-  if (mayHaveWorked && invoice.paymentId !== undefined && !isCheckoutTry(charge)) return true
+  // A webhook has recorded this very charge, so a retry only fetches its receipt. But if the invoice has another card,
+  // that one may have paid, in a later revision that a restored journal lacks. A retry would then charge twice.
+  if (mayBeRecorded(charge, invoice) && (!charge.notes?.isCollected || hasCardOf(charge, invoice))) return true
 
   // The caller of `charge` has chosen its card, and so has a checkout's customer.
   return charge.notes?.isCollected ? isUpToDate(charge, invoice) : isOpenFor(charge, invoice)
+}
+
+/** Whether the invoice's payment may be this charge. A checkout has a webhook of its own. */
+export function mayBeRecorded(charge: DeliverableEntry, { paymentId }: InvoiceFacts): boolean {
+  return charge.state === 'sending' && paymentId !== undefined && !isCheckoutTry(charge)
+}
+
+function hasCardOf(charge: JournalEntry, { card }: InvoiceFacts): boolean {
+  const params = { paymentMethod: card === DEFAULT_CARD ? undefined : card }
+  return card !== undefined && matches(charge, { params }, ['paymentMethod'])
 }

@@ -12,7 +12,7 @@ import { readOperationId } from '../core/model/operation/key.ts'
 import type { Outcome, Queued } from '../core/model/outcome/outcome.ts'
 import { assertKnownOptions, readMs } from '../core/util/option-readers.ts'
 import { collect } from './collect.ts'
-import { isStillWanted, matches, parseInvoice } from './invoice.ts'
+import { isStillWanted, matches, mayBeRecorded, parseInvoice } from './invoice.ts'
 import type { Collector } from './invoice.ts'
 import { assertClientFits, assertOptions } from './options.ts'
 import type { CollectOptions, InvoicesOptions } from './options.ts'
@@ -137,5 +137,6 @@ async function isOwed({ table, client }: Collector, charge: DeliverableEntry): P
 
   // If only the card was replaced, one prompt retry finds out whether the old one has paid.
   const isSameDebt = invoice.status === 'open' && matches(charge, invoice, ['amount', 'currency', 'customer'])
-  return isSameDebt && invoice.hasCard && isFetchingLostResponse(charge, client.journal.clock.nowMs())
+  const hasOnlyOtherCard = (isSameDebt && invoice.card !== undefined) || mayBeRecorded(charge, invoice)
+  return hasOnlyOtherCard && isFetchingLostResponse(charge, client.journal.clock.nowMs())
 }

@@ -37,7 +37,7 @@ export function decideNextStep(revisions: readonly JournalEntry[], invoice: Invo
   const isWithdrawn = latest?.state === 'canceled' && latest.by === 'caller'
   if (invoice.status !== 'open' || isWithdrawn) return { kind: 'report', entry: latest }
   if (invoice.params.amount <= 0) return { kind: 'zero-amount', entry: latest }
-  if (!invoice.hasCard) return { kind: 'no-card', entry: latest }
+  if (!invoice.card) return { kind: 'no-card', entry: latest }
 
   // A checkout or `charge` may have tried other cards since the invoice's own was declined. That is no new card.
   const rejections = revisions.filter(mayBeRejectedByServer)

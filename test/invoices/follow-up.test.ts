@@ -89,6 +89,19 @@ test.for([
   expect(shop.api.charged).toEqual(charged)
 })
 
+test('the prompt retry fetches the receipt of a recorded payment, although the card was replaced', async () => {
+  const shop = new Shop()
+  shop.api.onPayment = ({ id }) => shop.update({ status: 'paid', paymentId: id, paymentMethod: 'new' })
+  shop.api.fault = 'lost'
+  await shop.job()
+
+  shop.api.fault = undefined
+  await shop.work()
+
+  expect(shop.calls).toEqual(['paid'])
+  expect(await shop.listAlerts()).toEqual([])
+})
+
 test('does not reopen a charge that has expired, until a job runs', async () => {
   const shop = new Shop()
   shop.api.fault = 429

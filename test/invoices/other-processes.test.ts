@@ -110,15 +110,20 @@ describe('the command line', () => {
 
 describe('a restored journal', () => {
   /** The backup is made while the charge waits. Then `afterBackup` runs, and the journal is restored. */
-  async function restore(card: string, afterBackup: (shop: Shop) => Promise<void>): Promise<Shop> {
+  async function restore(
+    card: string,
+    afterBackup: (shop: Shop) => Promise<void>,
+    { fault = 429, changes = {} }: { fault?: number; changes?: Partial<Invoice> } = {},
+  ): Promise<Shop> {
     const file = openFile()
     const [live, backup] = [file('live.sqlite'), file('backup.sqlite')]
     const shop = new Shop({ driver: 'fresh', journal: live.open() })
     shop.update({ paymentMethod: card })
-    shop.api.fault = 429
+    shop.api.fault = fault
     await shop.job()
     await shop.options.journal.close()
     copyFileSync(live.path, backup.path)
+    shop.update(changes)
 
     await shop.restart({ journal: live.open() })
     shop.api.fault = undefined
@@ -165,6 +170,19 @@ describe('a restored journal', () => {
 
     expect(shop.api.presented).toEqual(['bad', 'new'])
     expect(shop.invoice.status).toBe('paid')
+  })
+
+  test('does not resend a charge in doubt after another card has paid its invoice', async () => {
+    const payWithNewCard = async (before: Shop): Promise<void> => {
+      await before.recordNotApplied()
+      await before.job()
+      expect(before.invoice.status).toBe('paid')
+    }
+
+    const shop = await restore('old', payWithNewCard, { fault: 503, changes: { paymentMethod: 'new' } })
+
+    expect(shop.api.charged).toEqual(['new 5000'])
+    expect(await shop.listAlerts()).toEqual(['unknown superseded'])
   })
 
   test('ships a payment that a person finds at the billing API', async () => {
