@@ -1,7 +1,6 @@
 /**
  * Compares several processes on one SQLite journal with a single one, at 64 concurrent operations each: total
- * throughput, fairness and worst latency. The file must pass an integrity check afterwards. Run it on Node 22.13 too,
- * whose SQLite has the WAL-reset bug.
+ * throughput, fairness and worst latency. The file must pass an integrity check afterwards.
  */
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'

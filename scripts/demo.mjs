@@ -5,7 +5,4 @@ requireSupportedNode()
 runNodeOrExit('scripts/install.mjs', 'runtime')
 
 const flags = ['--conditions=billonce-source', '--disable-warning=ExperimentalWarning']
-// Node 22.13 to 22.17 need a flag to run TypeScript.
-if (!process.features.typescript) flags.push('--experimental-strip-types')
-
 runNodeOrExit(...flags, 'examples/demo/demo.ts', ...process.argv.slice(2))

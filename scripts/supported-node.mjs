@@ -9,11 +9,10 @@ const LOCKED_NODE = join(LOCKED_BIN, 'node')
 /** Returns only on a supported Node. On an older one, it runs the script again on the locked Node, and then exits. */
 export function requireSupportedNode() {
   const version = process.versions.node
-  const [major, minor] = version.split('.').map(Number)
-  if (major > 22 || (major === 22 && minor >= 13)) return
+  if (Number.parseInt(version, 10) >= 26) return
 
   if (!installLockedNode()) {
-    console.error(`Node 22.13 or newer is needed, found: v${version}. See https://nodejs.org or your version manager.`)
+    console.error(`Node 26 or newer is needed, found: v${version}. See https://nodejs.org or your version manager.`)
     process.exit(1)
   }
 

@@ -12,7 +12,7 @@ export async function threadProgram() {
     platform: 'node',
     // Node evaluates a worker's code string as CommonJS.
     format: 'cjs',
-    target: 'node22',
+    target: 'node26',
     write: false,
     metafile: true,
   })

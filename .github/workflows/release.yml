@@ -21,7 +21,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
           package-manager-cache: false
       # ./dev installs mongod with it. A service container would not do, because tests kill the server.
       - uses: mamba-org/setup-micromamba@v2
@@ -43,7 +43,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
           package-manager-cache: false
       - run: npm ci --ignore-scripts --workspaces=false
       - run: npm run build
@@ -69,7 +69,7 @@ jobs:
       # For its npm, which supports trusted publishing.
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
           package-manager-cache: false
       - uses: actions/download-artifact@v4
         with:

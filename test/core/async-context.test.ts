@@ -103,9 +103,7 @@ function runInNode(flags: readonly string[], code: string): string {
 }
 
 // Node has two implementations of `AsyncLocalStorage`, and this flag selects the one that is not its default.
-const OTHER_IMPLEMENTATION = process.versions.node.startsWith('22.')
-  ? '--experimental-async-context-frame'
-  : '--no-async-context-frame'
+const OTHER_IMPLEMENTATION = '--no-async-context-frame'
 
 // If this fails on a new Node, it has renamed a symbol. The printed resource shows the name to add to `STORE_SYMBOLS`.
 test.each([[[]], [[OTHER_IMPLEMENTATION]]])(

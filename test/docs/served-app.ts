@@ -3,7 +3,6 @@ import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import type { Stripe } from 'billonce/testing/stripe'
 import { expect, vi } from 'vitest'
-import { cloneAndKeep } from '../support/clone.ts'
 
 /**
  * Runs Node with these arguments, and resolves once it accepts requests at `url`. An app that has child processes needs
@@ -56,7 +55,7 @@ export async function expectBillingRoutes(url: string, stripe: Stripe): Promise<
 
   const event = stripe.events.findLast(({ type }) => type === 'payment_intent.succeeded')!
   const webhook = await stripe.webhook(event, { url: `${url}/billing/webhook` })
-  const body = await cloneAndKeep(webhook).text()
+  const body = await webhook.clone().text()
   expect(await (await fetch(webhook)).json()).toEqual({ received: true })
   // This is the same JSON in other bytes, so a framework that parses and serializes the body would pass it.
   const changed = await fetch(webhook.url, { method: 'POST', headers: webhook.headers, body: `${body} ` })

@@ -185,7 +185,7 @@ describe.runIf(process.platform === 'linux' && process.arch === 'x64').each([
     ['is for another platform', 'darwin', process.execPath],
     ['does not start', 'linux', 'false'],
   ])('stops and names the version if the locked Node %s', (_, platform, lockedNode) => {
-    const stderr = expect.stringContaining('Node 22.13 or newer')
+    const stderr = expect.stringContaining('Node 26 or newer')
     expect(runOnOldNode(platform, lockedNode)).toMatchObject({ status: 1, stdout: '', stderr })
   })
 })

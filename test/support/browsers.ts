@@ -4,7 +4,7 @@
  * lives in one place.
  */
 import { spawnSync } from 'node:child_process'
-import { existsSync, readdirSync, realpathSync } from 'node:fs'
+import { existsSync, globSync, realpathSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { delimiter, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -88,7 +88,7 @@ export function findBrowser(engine: Engine): Browser | undefined {
     return { path: chosen, from: 'system' }
   }
   for (const candidate of candidates[engine]) {
-    const path = candidate.startsWith('/') ? expand(candidate).find((path) => existsSync(path)) : inPath(candidate)
+    const path = candidate.startsWith('/') ? globSync(candidate)[0] : inPath(candidate)
     if (path !== undefined && !isSnap(path)) return { path, from: 'system' }
   }
   try {
@@ -173,13 +173,6 @@ export function commandFor(
 /** Any user can download Playwright's Chromium, but on Linux only root can install the libraries that it needs. */
 function canStart(path: string): boolean {
   return process.platform !== 'linux' || spawnSync(path, ['--version'], { stdio: 'ignore' }).status === 0
-}
-
-/** `fs.globSync` would do, but warns on Node 22. */
-function expand(pattern: string): string[] {
-  const [above, below] = pattern.split('*')
-  if (above === undefined || below === undefined) return [pattern]
-  return existsSync(above) ? readdirSync(above).map((folder) => above + folder + below) : []
 }
 
 function inPath(name: string): string | undefined {

@@ -137,7 +137,7 @@ async function byWebpack(request: BuildRequest): Promise<Parts> {
   const { target, entry, outDir } = request
   const modules: string[] = []
   const outside: string[] = []
-  const targets = { browser: 'web', node: 'node22', none: 'es2022' } as const
+  const targets = { browser: 'web', node: 'node26', none: 'es2022' } as const
   const compiler = webpack({
     mode: 'production',
     context: resolve(entry, '..'),

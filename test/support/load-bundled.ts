@@ -31,7 +31,7 @@ export async function loadPackage<Exports>(write: (folder: string) => void, modu
       bundle: true,
       platform: 'node',
       format: 'esm',
-      target: 'node22',
+      target: 'node26',
       // The first two releases name the condition `source`.
       conditions: ['billonce-source', 'source'],
       external: ['ky', 'p-retry', 'pg', 'uuid'],

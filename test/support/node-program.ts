@@ -5,13 +5,9 @@ import { dirname, join } from 'node:path'
 import { build, type OnLoadResult } from 'esbuild'
 import { programText } from './thread-as-text.ts'
 
-// Before Node 22.18, a test's worker strips types only because of this flag, which its children do not inherit.
-const needsStripFlag = !process.features.typescript || process.execArgv.includes('--experimental-strip-types')
-
-/** Node flags that resolve `billonce` to the sources and strip types. They go before the program's path. */
+/** Node flags that resolve `billonce` to the sources. They go before the program's path. */
 export const nodeArguments: readonly string[] = [
   '--conditions=billonce-source',
-  ...(needsStripFlag ? ['--experimental-strip-types'] : []),
   '--disable-warning=ExperimentalWarning',
 ]
 
@@ -32,7 +28,7 @@ export async function bundleProgram(path: string): Promise<string> {
     bundle: true,
     platform: 'node',
     format: 'esm',
-    target: 'node22',
+    target: 'node26',
     conditions: ['billonce-source'],
     external: ['cli-progress', 'commander', 'libsql', 'pg'],
     plugins: [{ name: 'thread', setup: (bundler) => bundler.onLoad({ filter: /sqlite[\\/]program\.ts$/ }, thread) }],

@@ -37,9 +37,8 @@ export async function sendCancel(
   // if its key had not expired yet.
   const isStopped = entry.state === 'unknown' && entry.reason === 'superseded' && !isWindowOver(entry, atMs)
   if (!isStopped || !response.ok) return response
-  // Read the original and return the clone. On Node 22.13, a clone that is garbage collected makes the original unusable.
-  const copy = response.clone()
-  if (!isJsonObject(parseReceived(await response.text()))) return copy
+  if (!isJsonObject(parseReceived(await response.clone().text()))) return response
+
   const rejection = { kind: 'not-applied', code: 'canceled', status: response.status, behindKey: true } as const
   try {
     await applyEvidence(parts, entry, { source: 'look-up', found: 'not-applied', rejection, atMs })
@@ -48,5 +47,5 @@ export async function sendCancel(
     // entry `unknown`.
     if (!(error instanceof BillingError)) throw error
   }
-  return copy
+  return response
 }

@@ -5,7 +5,7 @@
 import type { Bytes } from './response.ts'
 
 /**
- * Runtimes whose `fetch` reads a streamed body only once the connection is open. Tested: Node 22 to 26, Bun 1.3 to 1.5.
+ * Runtimes whose `fetch` reads a streamed body only once the connection is open. Tested: Node 26, Bun 1.3 to 1.5.
  * Bun 1.2 and Deno are excluded, because they would send a stream with chunked encoding.
  */
 const READS_BODY_LAZILY = /^(Node\.js|Bun\/(?!1\.[0-2]\.))/
@@ -59,9 +59,7 @@ export function fetchWithLazyBody(
   // seventh of a request's CPU time.
   body.tee = () => [createLazyStream(() => new TextEncoder().encode(text), beforeSend), body]
 
-  // Node 24.14 and 24.15 turn a 401 to a streamed body into a network error, unless `credentials` is `omit`
-  // (https://github.com/nodejs/undici/issues/5018). Servers have no cookie jar, and explicit headers are still sent.
-  const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, credentials: 'omit', body, headers }
+  const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, body, headers }
   return globalThis.fetch(input, late)
 }
 

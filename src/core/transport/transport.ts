@@ -37,7 +37,7 @@ export function createTransport(userFetch: (typeof fetch & { readonly transport?
   }
 }
 
-/** Runtimes whose `fetch` sends a request once. Tested: Node 22 to 26, Bun 1.3 to 1.5 (1.2 repeats requests), workerd. */
+/** Runtimes whose `fetch` sends a request once. Tested: Node 26, Bun 1.3 to 1.5 (1.2 repeats requests), workerd. */
 const SENDS_ONCE = /^(Node\.js|Bun\/(?!1\.[0-2]\.)|Cloudflare-Workers$)/
 
 /** Whether this runtime's `fetch` may resend a request by itself. See `Runtime.maySendTwice`. */

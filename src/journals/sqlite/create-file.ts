@@ -114,10 +114,7 @@ export function linkOrCopy(draft: string, path: string): void {
   }
 }
 
-/**
- * Removes a draft and the files that SQLite keeps beside it. On Windows with Node 23 to 24.13.0, `rmSync` does nothing or
- * crashes if the path is not ASCII (https://github.com/nodejs/node/issues/61067).
- */
+/** Removes a draft and the files that SQLite keeps beside it. */
 export function removeDraft(draft: string): void {
   for (const end of ['', '-wal', '-shm', '-journal']) if (existsSync(draft + end)) unlinkSync(draft + end)
 }

@@ -293,7 +293,7 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   if (sqlite === undefined)
     throw threadError(
       'unavailable',
-      'This Node has no node:sqlite. The SQLite journal needs Node 22.13 or later. Upgrade Node, or run your script with `npx node@24 script.mjs`.',
+      'This Node has no node:sqlite. The SQLite journal needs Node 26 or later. Upgrade Node, or run your script with `npx node@26 script.mjs`.',
     )
 
   assertLocalFileSystem(settings)

@@ -249,15 +249,12 @@ function loadWorkerThreads(): Threads {
   const threads = loadBuiltin('node:worker_threads')
   if (threads) return threads
 
-  const message = 'The SQLite journal needs Node 22.13 or later. In a browser, use indexedDbJournal().'
+  const message = 'The SQLite journal needs Node 26 or later. In a browser, use indexedDbJournal().'
   throw markOpenFailure(new JournalUnavailableError(message, { fault: 'unavailable' }))
 }
 
 function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePort): Worker {
   const isText = typeof program === 'string'
-  // Node before 22.18 runs TypeScript only with a flag, and then prints a warning for each thread.
-  const needsFlag = !isText && process.version.startsWith('v22.')
-  const execArgv = needsFlag ? ['--experimental-strip-types', '--disable-warning=ExperimentalWarning'] : []
 
   try {
     // Do not inherit the application's flags or environment, which may preload modules.
@@ -266,7 +263,7 @@ function startWorker(threads: Threads, settings: ThreadSettings, port: MessagePo
       name: 'billonce journal',
       workerData: { settings, port } satisfies ThreadData,
       transferList: [port],
-      execArgv,
+      execArgv: [],
       // When running from source, the compile cache saves most of the startup time.
       env: isText ? {} : { NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'] ?? '' },
     })

@@ -12,9 +12,6 @@ import { runRead } from './reads.ts'
 import type { PendingRead } from './reads.ts'
 import type { Batch, TaskResult, ThreadData } from './protocol.ts'
 
-// Node 22 warns that node:sqlite is experimental. Only this thread is silenced.
-process.emitWarning = () => undefined
-
 const { settings, port } = workerData as ThreadData
 const file = new JournalFile(settings)
 const writes = new GroupCommit(file, settings, { receive, sendResults })

@@ -2,7 +2,6 @@
 import type { BillingClient } from 'billonce'
 import { reconcile } from 'billonce/admin'
 import { expect, test } from 'vitest'
-import { cloneAndKeep } from '../../support/clone.ts'
 import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
@@ -47,7 +46,7 @@ test.each([
   const cache = new Map<string, Response>()
   const page = pageBehind(shop, async (url) => {
     if (!cache.has(url[part])) cache.set(url[part], await shop.payments.handle(new Request(url)))
-    return cloneAndKeep(cache.get(url[part])!)
+    return cache.get(url[part])!.clone()
   })
 
   expect(await comeBack(shop, page, 'no')).toBe('rejected')

@@ -8,7 +8,6 @@ import { reconcile } from 'billonce/admin'
 import type { StripePayments } from 'billonce/stripe'
 import { delay, interceptionPage, loseResponse, savedFailure, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { cloneAndKeep } from '../../support/clone.ts'
 import { advanceTime, flushPending, settled, virtualTime } from '../../support/world.ts'
 import { chairs, openShop, order } from './shop.ts'
 import type { Shop } from './shop.ts'
@@ -243,7 +242,7 @@ test.each([false, true])(
       shop.stripe.faults.add(fault)
       const asked = shop.stripe.ledger.requests.length
       let isAnswered = false
-      const answer = shop.payments.handle(cloneAndKeep(webhook)).finally(() => (isAnswered = true))
+      const answer = shop.payments.handle(webhook.clone()).finally(() => (isAnswered = true))
       // Signature verification takes real time, so do not advance virtual time until it is done.
       while (!isAnswered && shop.stripe.ledger.requests.length === asked) await flushPending()
       expect((await settled(answer)).status).toBe(503)

@@ -20,10 +20,8 @@ const CONFIG = `
   }`
 
 test.runIf(process.platform === 'linux').for([
-  // The oldest version that `engines` allows. undici 8 does not load on it.
-  ['22.13', '7'],
-  // Its `fetch` mishandles a 401 to a streamed body.
-  ['24.15', '7'],
+  // The oldest versions of Node and undici that are supported.
+  ['26.0', '7'],
   ['latest', 'latest'],
 ])('the transport tests pass on Node %s with undici %s', { tags: 'long', timeout: 900_000 }, async ([node, undici]) => {
   // The binary behind the npm package `node`. It needs no install script.

@@ -98,8 +98,6 @@ test('removes the browser profile when the test process is killed', async () => 
   const owner = spawn(
     process.execPath,
     [
-      // Node 22.13 to 22.17 need a flag to run TypeScript.
-      ...(process.features.typescript ? [] : ['--experimental-strip-types']),
       '--input-type=module',
       '--eval',
       `import { SpawnedBrowser } from ${JSON.stringify(module)}

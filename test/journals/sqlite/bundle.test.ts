@@ -31,7 +31,7 @@ test.each(Object.entries(forms))('starts the SQLite worker from a server bundle:
   const {
     minify = false,
     keepNames = false,
-    target = 'node22',
+    target = 'node26',
     format = 'es',
   } = { ...form } as {
     minify?: boolean

@@ -92,7 +92,7 @@ export function readCurrency(value: unknown, field: string, { anyCurrency }: { a
   if (anyCurrency && typeof value === 'string' && /^[A-Za-z0-9_-]{1,32}$/.test(value)) return value
   assertCurrencyFormat(value, field)
   if (typeof Intl === 'undefined' || typeof Intl.supportedValuesOf !== 'function') return value
-  // Chromium 156 lacks these four current currencies, and Node 24 lacks VED.
+  // Chromium 156 lacks these four current currencies, and Node 26 lacks VED.
   currencies ??= new Set([...Intl.supportedValuesOf('currency'), 'SLE', 'VED', 'XCG', 'ZWG'])
   if (!currencies.has(value.toUpperCase())) {
     throwInvalid(field, `'${value}' is an unknown currency. To allow it, pass anyCurrency: true`)
