@@ -25,4 +25,4 @@ for (let tries = 0; tries < MAX_TRIES && status === 'unknown'; tries += 1) {
   // oxlint-disable-next-line no-await-in-loop -- retries are sequential
   status = await runProgram(PROGRAM as Program)
 }
-process.send?.(status, () => process.disconnect())
+process.send?.(status, () => process.disconnect?.())

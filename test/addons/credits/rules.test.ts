@@ -50,7 +50,7 @@ const anySteps = fc.oneof(
   { weight: 1, arbitrary: fc.array(revokeStep, { maxLength: 40, size: 'max' }).map((steps) => [EXPIRING, ...steps]) },
 )
 
-test('agrees with a second model on any sequence of calls, and the history explains the balance', () => {
+test('agrees with a second model on any sequence of calls, and the history explains the balance', async () => {
   const seen = new Set<string>()
   const property = fc.property(anySteps, (steps) => {
     const [ledger, model] = [new MemoryLedger(), new Model()]
@@ -85,7 +85,7 @@ test('agrees with a second model on any sequence of calls, and the history expla
     }
     expect(ours).toEqual(theirs)
   })
-  fc.assert(property, { numRuns: isFull ? shareOf(3000) : 100 })
+  await fc.assert(property, { numRuns: isFull ? shareOf(3000) : 100 })
   const rare = ['revoke revoked again', 'hold settled', 'settle refunded', 'close closed again', 'grant expired']
 
   if (checksCoverage) expect([...seen]).toEqual(expect.arrayContaining(rare))

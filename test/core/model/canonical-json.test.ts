@@ -64,8 +64,8 @@ describe('canonical JSON', () => {
     ])
   })
 
-  test('ignores property order and survives a round trip', () => {
-    fc.assert(
+  test('ignores property order and survives a round trip', async () => {
+    await fc.assert(
       fc.property(jsonValue.value, (value) => {
         const read = readJson(value, 'value')
         const text = toCanonicalJson(read)
@@ -77,8 +77,8 @@ describe('canonical JSON', () => {
     )
   })
 
-  test('serializes different values to different strings', () => {
-    fc.assert(
+  test('serializes different values to different strings', async () => {
+    await fc.assert(
       fc.property(jsonValue.value, jsonValue.value, (one, other) => {
         const texts = [one, other].map((value) => toCanonicalJson(readJson(value, 'value')))
         const isSame = JSON.stringify(sorted(readJson(one, 'x'))) === JSON.stringify(sorted(readJson(other, 'x')))
@@ -275,8 +275,8 @@ describe('lossless JSON parsing', () => {
     expect(parseReceived(JSON.stringify(value, null, 2))).toEqual(value)
   })
 
-  test('agrees with JSON.parse when no number would be rounded', () => {
-    fc.assert(
+  test('agrees with JSON.parse when no number would be rounded', async () => {
+    await fc.assert(
       fc.property(jsonValue.value, fc.constantFrom(undefined, 2, '\t'), (value, space) => {
         const text = JSON.stringify(value, null, space)
         expect(parseReceived(text)).toEqual(JSON.parse(text))
@@ -285,8 +285,8 @@ describe('lossless JSON parsing', () => {
     )
   })
 
-  test('keeps every digit of an integer, as a number or as a string', () => {
-    fc.assert(
+  test('keeps every digit of an integer, as a number or as a string', async () => {
+    await fc.assert(
       fc.property(fc.bigInt({ min: -(10n ** 30n), max: 10n ** 30n }), (number) => {
         const { a, b } = parseReceived(`{"a":${number},"b":[${number} ]}`) as { a: unknown; b: [unknown] }
         expect(String(a)).toBe(String(number))

@@ -5,7 +5,7 @@ import { isFull } from '../../support/length.ts'
 
 const step = fc.tuple(fc.constantFrom('push', 'pop', 'shift', 'insert', 'move'), fc.nat(20))
 
-test('keeps the same order as an array', () => {
+test('keeps the same order as an array', async () => {
   const property = fc.property(fc.array(fc.nat(20)), fc.array(step, { minLength: 30 }), (initial, steps) => {
     const array = [...initial]
     const deque = new Deque([...initial])
@@ -28,5 +28,5 @@ test('keeps the same order as an array', () => {
     }
   })
 
-  fc.assert(property, { numRuns: isFull ? 100 : 20 })
+  await fc.assert(property, { numRuns: isFull ? 100 : 20 })
 })
