@@ -160,17 +160,21 @@ async function takeStep(
     case 'no-card':
       mustBe(table.onDeclined, 'invoice.paymentMethod', NO_CARD)
       await table.onDeclined(id, describeDecline(collector, undefined, revisions))
-      return step.entry && buildOutcome(client, step.entry)
+      return step.entry && (await reportAndEndAlert(collector, step.entry, budget))
 
     default:
       if (!step.entry) return undefined
       assertCollectible(step.entry, invoice)
-
-      // The invoice is closed, so its failed charge needs nobody.
-      if (step.entry.state === 'rejected' && !isCheckoutTry(step.entry))
-        await waitForJournal(client.journal, setNotes(collector, step.entry, { unseen: undefined }), budget)
-      return buildOutcome(client, step.entry)
+      return await reportAndEndAlert(collector, step.entry, budget)
   }
+}
+
+/** A rejected charge needs no person once its invoice is closed, or `onDeclined` has asked for a card. */
+async function reportAndEndAlert(collector: Collector, entry: JournalEntry, budget: WaitBudget): Promise<Outcome> {
+  const { client } = collector
+  if (entry.state === 'rejected' && !isCheckoutTry(entry))
+    await waitForJournal(client.journal, setNotes(collector, entry, { unseen: undefined }), budget)
+  return buildOutcome(client, entry)
 }
 
 /** @returns the stored entry, which is another worker's version if that has written first */

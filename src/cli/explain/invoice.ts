@@ -126,7 +126,7 @@ function adviseOnCollected(entry: JournalEntry, obstacles: readonly RetryObstacl
       describeNextJob(entry, isDecline),
       canRetry &&
         !isDecline && [
-          "Otherwise, fix any cause, and run this. It charges the invoice's present card and price",
+          "To charge it without its job, fix any cause, and run this. It charges the invoice's present card and price",
           retry,
         ],
     ],
@@ -169,7 +169,7 @@ function describeNextJob(entry: JournalEntry, isDecline: boolean): Choice | fals
     ]
   if (entry.state === 'rejected' && entry.rejection.kind === 'not-applied')
     return [
-      "If it is owed, run the invoice's job. If an attempt got a decline or an error, set mayRetryAt to now first",
+      "If it is owed, run the invoice's job. If an attempt was declined or rejected with a 4xx, set mayRetryAt to now first",
     ]
   return [
     "If it is unpaid, and the invoice's data or your dialect was wrong, correct that, and run this. Then set the invoice's mayRetryAt to now, and run its job",

@@ -194,6 +194,12 @@ export const INVOICE_ROWS = defineRows(
       billed: 1,
     },
     {
+      name: 'an invoice has lost its card after a 503, and its job asks for one',
+      cause: (app) => (app.deploy({ onDeclined() {} }), changedDuring(503, { paymentMethod: null })(app)),
+      steps: [NOT_APPLIED, { alert: 'rejected', choose: /If it is owed, run the invoice's job/, before: runJob }],
+      billed: 0,
+    },
+    {
       name: "an invoice's card was declined, and there is no onDeclined",
       cause: withCard('bad'),
       steps: [{ alert: 'rejected', choose: /ask the customer for a card/, before: giveCard }],

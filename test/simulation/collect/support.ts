@@ -172,7 +172,7 @@ export class Support {
 
     if (alert.retryObstacles?.includes('declined') || table.get(id).paymentMethod === null) return this.#getCard(ticket)
 
-    // "If an attempt got a decline or an error, set mayRetryAt to now first."
+    // "If an attempt was declined or rejected with a 4xx, set mayRetryAt to now first."
     if (entry.state === 'rejected' && entry.attempts.some(({ status }) => status !== undefined && status >= 400))
       table.giveCard(id, table.get(id).paymentMethod)
     this.#runJob(ticket)
