@@ -216,7 +216,8 @@ function testScenarios(backend: Backend) {
       await shop.add(jobs)
       await shop.waitForJobs()
     }
-    expect(shop.api.ledger.effects).toHaveLength(1)
+    // A job ends once its charge is stored.
+    await waitFor(() => expect(shop.api.ledger.effects).toHaveLength(1))
     shop.api.faults.clear()
 
     await shop.expectBilledOnce([paid, open])

@@ -48,7 +48,7 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
     shipping_options: [],
   },
   refund: nulls(
-    'balance_transaction customer customer_account payment_method receipt_number source_transfer_reversal ' +
+    'application balance_transaction customer customer_account payment_method receipt_number source_transfer_reversal ' +
       'transfer_reversal',
   ),
   dispute: {

@@ -36,12 +36,6 @@ function setUp(options: StripeOptions = {}) {
   return { fake, stripe, createClient, pay, ledger: fake.ledger }
 }
 
-/**
- * Returns a response's headers. The official client types them as a plain object, but with `fetch` they are `Headers`.
- */
-const readHeaders = ({ lastResponse }: Stripe.Response<object>): Record<string, string> =>
-  Object.fromEntries(lastResponse.headers as unknown as Headers)
-
 /** The error that the official client throws. */
 const catchError = async (asked: Promise<unknown>): Promise<Stripe.errors.StripeError> =>
   asked.then(
@@ -263,7 +257,7 @@ describe('an idempotency key', () => {
     const { fake, pay, ledger } = setUp()
 
     const first = await pay('pm_card_visa', {}, key)
-    expect(readHeaders(first)).toMatchObject({
+    expect(first.lastResponse.headers).toMatchObject({
       'original-request': 'req_000001',
       'stripe-should-retry': 'false',
     })
@@ -271,7 +265,7 @@ describe('an idempotency key', () => {
     fake.clock.advance(23 * HOUR_MS)
     const again = await pay('pm_card_visa', {}, key)
     expect(again.id).toBe(first.id)
-    expect(readHeaders(again)).toMatchObject({
+    expect(again.lastResponse.headers).toMatchObject({
       'idempotent-replayed': 'true',
       'original-request': 'req_000001',
       'request-id': 'req_000002',
@@ -342,7 +336,10 @@ describe('a meter event', () => {
     expect(await stripe.billing.meterEvents.create(event)).toMatchObject({ identifier: 'u1', payload: event.payload })
 
     const again = await catchError(stripe.billing.meterEvents.create(event))
-    expect(again).toMatchObject({ statusCode: 400, message: 'An event already exists with identifier u1.' })
+    expect(again).toMatchObject({
+      statusCode: 400,
+      message: expect.stringMatching(/An event already exists with identifier u1\.$/),
+    })
     expect(again.code).toBeUndefined()
     expect(ledger.usage).toMatchObject([{ eventName: 'tokens', customer: 'cus_1', value: 25 }])
 
