@@ -56,7 +56,7 @@ const UNUSED_FIELDS: Readonly<Record<string, object>> = {
     enhanced_eligibility_types: [],
     evidence: {
       ...nulls(
-        'access_activity_log billing_address cancellation_policy cancellation_policy_disclosure cancellation_rebuttal ' +
+        'access_activity_log appeal billing_address cancellation_policy cancellation_policy_disclosure cancellation_rebuttal ' +
           'customer_communication customer_email_address customer_name customer_purchase_ip customer_signature ' +
           'duplicate_charge_documentation duplicate_charge_explanation duplicate_charge_id product_description receipt ' +
           'refund_policy refund_policy_disclosure refund_refusal_explanation service_date service_documentation ' +
