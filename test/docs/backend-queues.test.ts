@@ -36,8 +36,10 @@ const createOrder = (amount: number, paymentMethod = 'pm_1') => ({
 })
 
 const ORDERS = Array.from({ length: 50 }, (_, index) => createOrder(1000 + index))
-/** A replica sends eight charges at a time, so this many take both. */
-const RUNNING_CHARGES = 9
+/** A client sends one charge at a time until it has had a response, so a backlog begins after these. */
+const PROMPT_CHARGES = 10
+/** The orders whose jobs can come later than a backlog. */
+const LATE_ORDERS = ORDERS.slice(40)
 
 /** Long enough for a lease to expire, in case a process could not release it. */
 const waitFor = (check: () => unknown) => vi.waitFor(check, { timeout: 150_000, interval: 250 })
@@ -48,7 +50,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   const server = await startServer({
     async handle(request) {
       const response = await api.handle(request)
-      await responsesReleased
+      if (api.ledger.effects.length > PROMPT_CHARGES) await responsesReleased
       return response
     },
   })
@@ -85,14 +87,18 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   const [first, second] = await Promise.all([start(), start()])
 
   let jobCount = 0
-  /** Inserts the new invoices, and queues a job for each order. */
-  async function add(orders: readonly Order[]) {
+  /** Inserts the new invoices, and queues a job for each order that is due. */
+  async function add(orders: readonly Order[], due = orders) {
     await query(
       `INSERT INTO invoices (id, amount, currency, payment_method)
        SELECT * FROM json_to_recordset($1) AS (id text, amount int, currency text, "paymentMethod" text)
        ON CONFLICT DO NOTHING`,
       JSON.stringify(orders),
     )
+    await queueJobs(due)
+  }
+
+  async function queueJobs(orders: readonly Order[]) {
     jobCount += orders.length
     expect(await second.run('add', orders)).toBeNull()
   }
@@ -107,15 +113,18 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   }
 
   /**
-   * Resolves when both replicas are in the middle of their charges, and more jobs are waiting. The API charges, but
+   * Resolves when several charges are in flight, and more are waiting. The API charges, but
    * does not respond until the returned function is called.
    */
-  async function buildBacklog() {
+  async function buildBacklog(late: readonly Order[] = []) {
     let release = () => {}
     responsesReleased = new Promise((resolve) => (release = resolve))
 
-    await add(ORDERS)
-    await waitFor(() => expect(api.ledger.effects.length).toBeGreaterThanOrEqual(RUNNING_CHARGES))
+    await add(
+      ORDERS,
+      ORDERS.filter((order) => !late.includes(order)),
+    )
+    await waitFor(() => expect(api.ledger.effects.length).toBeGreaterThanOrEqual(PROMPT_CHARGES + 2))
     return release
   }
 
@@ -133,13 +142,33 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
     expect(await second.stop('SIGTERM'), 'exit code').toBe(0)
   }
 
-  return { api, database, first, second, add, storeCard, listOrders, buildBacklog, waitForJobs, expectBilledOnce }
+  return {
+    api,
+    database,
+    first,
+    second,
+    needsRedis,
+    add,
+    queueJobs,
+    storeCard,
+    listOrders,
+    buildBacklog,
+    waitForJobs,
+    expectBilledOnce,
+  }
 }
 
-async function playDatabaseOutage({ database, buildBacklog }: Awaited<ReturnType<typeof setUp>>) {
-  const release = await buildBacklog()
+async function playDatabaseOutage({
+  database,
+  needsRedis,
+  buildBacklog,
+  queueJobs,
+}: Awaited<ReturnType<typeof setUp>>) {
+  // Only a queue outside the database can take jobs during the outage.
+  const release = await buildBacklog(needsRedis ? LATE_ORDERS : [])
   await database.crash()
   release()
+  if (needsRedis) await queueJobs(LATE_ORDERS)
   await sleep(4000)
   await database.start()
 }
