@@ -132,7 +132,7 @@ export function isUpToDate(charge: JournalEntry, invoice: InvoiceFacts): boolean
 export function isStillWanted(charge: DeliverableEntry, invoice: InvoiceFacts): boolean {
   // A webhook has recorded this very charge, so a retry only fetches its receipt. But if the invoice has another card,
   // that one may have paid, in a later revision that a restored journal lacks. A retry would then charge twice.
-  if (mayBeRecorded(charge, invoice) && (!charge.notes?.isCollected || hasCardOf(charge, invoice))) return true
+  if (mayBeRecorded(charge, invoice) && (!charge.notes?.isCollected || hasSameCard(charge, invoice))) return true
 
   // The caller of `charge` has chosen its card, and so has a checkout's customer.
   return charge.notes?.isCollected ? isUpToDate(charge, invoice) : isOpenFor(charge, invoice)
@@ -143,7 +143,7 @@ export function mayBeRecorded(charge: DeliverableEntry, { paymentId }: InvoiceFa
   return charge.state === 'sending' && paymentId !== undefined && !isCheckoutTry(charge)
 }
 
-function hasCardOf(charge: JournalEntry, { card }: InvoiceFacts): boolean {
+function hasSameCard(charge: JournalEntry, { card }: InvoiceFacts): boolean {
   const params = { paymentMethod: card === DEFAULT_CARD ? undefined : card }
   return card !== undefined && matches(charge, { params }, ['paymentMethod'])
 }
