@@ -45,12 +45,17 @@ const LATE_ORDERS = ORDERS.slice(40)
 const waitFor = (check: () => unknown) => vi.waitFor(check, { timeout: 150_000, interval: 250 })
 
 async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestContext) {
-  const api = createFakeApi()
+  // Each replica has its own token for the same account, so that the API can tell whose charge is in flight.
+  const api = createFakeApi({ accounts: { first: 'shop', second: 'shop' } })
+  const heldTokens = new Set<string | undefined>()
   let responsesReleased: Promise<void> | undefined
   const server = await startServer({
     async handle(request) {
       const response = await api.handle(request)
-      if (api.ledger.effects.length > PROMPT_CHARGES) await responsesReleased
+      if (api.ledger.effects.length <= PROMPT_CHARGES) return response
+
+      heldTokens.add(new Headers(request.headers).get('authorization') ?? undefined)
+      await responsesReleased
       return response
     },
   })
@@ -72,10 +77,10 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   await query('CREATE TABLE events (name text, id text)')
   await query(INVOICES_TABLE)
 
-  async function start() {
+  async function start(token: string) {
     const env = {
       BILLING_URL: server.url,
-      BILLING_TOKEN: 'token',
+      BILLING_TOKEN: token,
       DATABASE_URL: database.url,
       REDIS_URL: redis?.url ?? '',
     }
@@ -84,7 +89,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
     await replica.ready
     return replica
   }
-  const [first, second] = await Promise.all([start(), start()])
+  const [first, second] = await Promise.all([start('first'), start('second')])
 
   let jobCount = 0
   /** Inserts the new invoices, and queues a job for each order that is due. */
@@ -113,7 +118,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
   }
 
   /**
-   * Resolves when several charges are in flight, and more are waiting. The API charges, but
+   * Resolves when both replicas have a charge in flight, and more are waiting. The API charges, but
    * does not respond until the returned function is called.
    */
   async function buildBacklog(late: readonly Order[] = []) {
@@ -124,7 +129,7 @@ async function setUp({ program, needsRedis }: Backend, { onTestFinished }: TestC
       ORDERS,
       ORDERS.filter((order) => !late.includes(order)),
     )
-    await waitFor(() => expect(api.ledger.effects.length).toBeGreaterThanOrEqual(PROMPT_CHARGES + 2))
+    await waitFor(() => expect(heldTokens.size, 'replicas with a charge in flight').toBe(2))
     return release
   }
 
