@@ -94,7 +94,7 @@ describe('the command line', () => {
       const shop = openShop()
       shop.api.fault = command === 'retry' ? 429 : 503
       await shop.job()
-      if (command === 'retry') await shop.work(24 * 60)
+      if (command === 'retry') await shop.work(24 * 60, 12 * 60)
       shop.update({ status: 'void' })
       shop.api.fault = undefined
 

@@ -165,15 +165,15 @@ export class Shop {
     })
   }
 
-  /** Lets time pass, with background work every five minutes. */
-  async work(minutes = 15): Promise<void> {
+  /** Lets time pass. Without `start()`, background work runs at this interval. */
+  async work(minutes = 15, intervalMinutes = 5): Promise<void> {
     if (this.driver === 'start') {
       void this.client
       return await advanceTime(minutes * MINUTE_MS)
     }
 
-    for (let passed = 0; passed < minutes; passed += 5) {
-      this.#aheadMs += 5 * MINUTE_MS
+    for (let passed = 0; passed < minutes; passed += intervalMinutes) {
+      this.#aheadMs += intervalMinutes * MINUTE_MS
       await this.#resume()
     }
   }
