@@ -1,8 +1,8 @@
-/** On a device, `close()` first sends what was never tried, because its user may be signing out and never return. */
+/** On a device, `close()` first sends what is waiting, because its user may be signing out and never return. */
 import { memoryJournal, standard } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { meter } from 'billonce/meter'
-import { stall, status } from 'billonce/testing'
+import { loseRequest, stall, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { advanceTime, coffee, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
@@ -103,6 +103,165 @@ test('returns after three seconds while a retry hangs, unless withinMs is longer
   }
 
   expect(tookMs).toEqual([3000, 10_000])
+})
+
+describe('a write that waits for its backoff', () => {
+  /** Each write is a call, so that it gets its attempt whatever the others have got. No background delivery follows. */
+  async function failOnce(fault: Fault, jobs = 1, client: Partial<BillingClientOptions> = {}) {
+    const tablet = openTablet([fault], { retry: { maxAttempts: 1 }, ...client })
+    const record = (_: unknown, job: number) =>
+      tablet.billing.recordUsage({ meter: 'scans', quantity: 1 }, { operationId: `old-${job}` })
+    await settled(Promise.all(Array.from({ length: jobs }, record)))
+    tablet.fakeApi.faults.clear()
+
+    const sentBefore = tablet.ledger.requests.length
+    const listSent = () => tablet.ledger.requests.slice(sentBefore).filter(({ method }) => method === 'POST')
+    return { ...tablet, listSent }
+  }
+
+  test('is billed after a minute of dead Wi-Fi, behind the write that was never tried', async () => {
+    const { billing, fakeApi, ledger } = openTablet([loseRequest()])
+    billing.start()
+    await settled(billing.recordUsage({ meter: 'scans', quantity: 1 }, { operationId: 'older', background: true }))
+    await advanceTime(60_000)
+    await settled(print(billing))
+    fakeApi.faults.clear()
+
+    expect(await signOut(billing)).toBeLessThan(1000)
+
+    expect(ledger.effects.map(({ params }) => params['meter'])).toEqual(['pages', 'scans'])
+  })
+
+  test.each([
+    ['a 500', status(500)],
+    ['a 500 after billing', status(500, { afterEffect: true })],
+    ['a 429 without Retry-After', status(429)],
+    ['a 401', status(401)],
+  ])('is billed once after %s', async (_, fault) => {
+    const { anotherClient, billing, ledger } = await failOnce(fault, 3)
+
+    await signOut(billing)
+
+    expect(ledger.effects).toHaveLength(3)
+    expect((await settled(listAllEntries(anotherClient()))).filter(({ state }) => state !== 'succeeded')).toEqual([])
+  })
+
+  test('is billed although its call would wait longer than three seconds', async () => {
+    using _ = vi.spyOn(Math, 'random').mockReturnValue(0.9)
+    const { billing } = openTablet([status(500, { attempt: 1 })], { retry: { baseDelayMs: 8000 } })
+    const paying = billing.charge(coffee, { operationId: 'order-1' })
+    await advanceTime(500)
+
+    expect(await signOut(billing)).toBeLessThan(1000)
+
+    expect(await paying).toMatchObject({ status: 'succeeded', attempts: 2 })
+  })
+
+  test.each([429, 503])('keeps the Retry-After of a %i, and does not delay the sign-out', async (code) => {
+    const { anotherClient, billing, ledger } = openTablet([status(code, { headers: { 'retry-after': '10' } })])
+    const paying = billing.charge(coffee, { operationId: 'order-1' })
+    await advanceTime(500)
+
+    expect(await signOut(billing)).toBeLessThan(100)
+    await settled(Promise.all([paying, anotherClient().resume({ deadlineMs: 1000 })]))
+
+    expect(ledger.requests).toHaveLength(1)
+  })
+
+  test('is not charged if it is no longer owed', async () => {
+    const { billing, ledger } = openTablet([status(500, { request: 1 })], {
+      retry: { maxAttempts: 1 },
+      isOwed: () => false,
+    })
+    await settled(billing.charge(coffee, { operationId: 'order-1' }))
+    // No sender asks before a prompt retry.
+    await advanceTime(180_000)
+
+    await signOut(billing)
+
+    expect(ledger.effects).toEqual([])
+    const outcome = await settled(billing.find({ kind: 'charge', operationId: 'order-1' }))
+    expect(outcome).toMatchObject({ reason: 'superseded' })
+  })
+
+  test.each([429, 500])('is not resent without a key after a %i', async (code) => {
+    // In Node, a 429 proves that the attempt had no effect, so the write stays open.
+    vi.stubGlobal('location', undefined).stubGlobal('navigator', { onLine: true, userAgent: 'Node.js/26' })
+    const { billing, listSent } = await failOnce(status(code), 1, { dialect: standard({ withoutKey: ['usage'] }) })
+    vi.stubGlobal('location', new URL('https://tablet.test/'))
+
+    await signOut(billing)
+
+    expect(listSent()).toEqual([])
+  })
+
+  test('gets one attempt, and does not hold up the others if it keeps failing', async () => {
+    const { billing, fakeApi, ledger, listSent } = await failOnce(status(500), 20)
+    const badKey = ledger.requests[0]?.key
+    fakeApi.faults.add(status(500, { when: ({ key, body }) => key === badKey || body.includes('pages') }))
+    const printing = print(billing)
+
+    await signOut(billing)
+
+    await printing
+    expect(ledger.effects).toHaveLength(19)
+    expect(listSent().filter(({ key }) => key === badKey)).toHaveLength(1)
+  })
+
+  test('is left alone once the server asks for less traffic', async () => {
+    const { billing, fakeApi, listSent } = await failOnce(status(500), 50)
+    fakeApi.faults.add(status(503))
+
+    await signOut(billing)
+
+    expect(listSent().length, 'those that were sent together').toBe(8)
+  })
+
+  test('does not ask for missing credentials once for each write', async () => {
+    const credentials = vi.fn(() => ({ scope: SCOPE, headers: {} }))
+    const { billing } = await failOnce(status(500), 50, { credentials })
+    credentials.mockClear().mockReturnValue({ scope: '', headers: {} })
+
+    await signOut(billing)
+
+    expect(credentials).toHaveBeenCalledTimes(8)
+  })
+
+  test('that has only got 401s, and so can wait for weeks, is held back by dead Wi-Fi', async () => {
+    const { billing, fakeApi, listSent } = await failOnce(status(401), 5)
+    fakeApi.faults.add(loseRequest())
+
+    await signOut(billing)
+
+    expect(listSent(), 'the test of the network').toHaveLength(1)
+  })
+
+  test('does not delay a sign-out in airplane mode', async () => {
+    const { billing, fakeApi } = await failOnce(status(500), 200)
+    fakeApi.faults.add(loseRequest())
+    Object.assign(navigator, { onLine: false })
+
+    expect(await signOut(billing)).toBeLessThan(100)
+  })
+
+  test('shares the three seconds, and is not sent after them', async () => {
+    const { billing, fakeApi, listSent } = await failOnce(status(500), 50)
+    fakeApi.faults.add(stall({ afterEffect: false }))
+
+    expect(await signOut(billing)).toBe(3000)
+
+    await advanceTime(600_000)
+    expect(listSent()).toHaveLength(8)
+  })
+
+  test('is left to the next sync event in a service worker', async () => {
+    const { billing, listSent } = await failOnce(status(500))
+    vi.stubGlobal('ServiceWorkerGlobalScope', class {})
+
+    await signOut(billing)
+
+    expect(listSent()).toEqual([])
+  })
 })
 
 describe('a payment in flight', () => {
