@@ -42,7 +42,7 @@ export async function startExample(port = 0) {
     for (const shop of shops) await shop.close()
     await rm(folder, { recursive: true, force: true })
   }
-  return { url, close }
+  return { url, shops, close }
 }
 
 function startShop(flow: Flow, url: string, journalPath: string) {
