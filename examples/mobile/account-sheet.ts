@@ -101,6 +101,7 @@ export function setUpAccountSheet(onChange: () => Promise<void>, signOut: () => 
       opener.hidden = snapshot === undefined
       if (!snapshot) return
       const { account, health } = snapshot
+      opener.disabled = snapshot.isSigningOut
       setText(byId('initials', HTMLElement), getInitials(account))
       setText(byId('account-initials', HTMLElement), getInitials(account))
       setText(byId('whose', HTMLElement), `, account of ${account.name}`)

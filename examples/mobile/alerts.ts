@@ -1,18 +1,50 @@
-/** Reports unbilled visits to the office, which cannot see this phone's journal. */
-import { findAlerts } from 'billonce/admin'
+/** Hands stuck visits to the office, which cannot see this phone's journal. */
+import { acknowledgeAlert, findAlerts } from 'billonce/admin'
 import { indexedDbJournal } from 'billonce/stores/indexeddb'
+import { getSignedInAccount } from './auth.ts'
+import { addToHistory } from './history.ts'
+import { parseVisit } from './visits.ts'
 
 /** A day offline is normal. */
 const OLDER_THAN_MS = 86_400_000
 /** The journal that a client uses by default. Reading it needs no signed-in user. */
 const journal = indexedDbJournal()
 
-/** Covers every account on this phone, because a technician who has left never signs in to send her visits. */
-export async function reportAlerts(): Promise<void> {
-  const alerts = await findAlerts(journal, { olderThanMs: OLDER_THAN_MS }).catch((error: unknown) => [
+/**
+ * Covers every account on this phone, because a technician who has left never signs in to send her visits. It is safe
+ * only because the API books each visit's ID once: the phone may still send a visit that the office has booked.
+ */
+export async function reportAlerts(olderThanMs = OLDER_THAN_MS): Promise<void> {
+  const alerts = await findAlerts(journal, { olderThanMs }).catch((error: unknown) => {
     // Nothing is delivered while the journal cannot be read.
-    { reason: 'check-failed', detail: String(error) },
-  ])
-  // A real app sends them to its error tracker.
-  if (alerts.length > 0) await fetch('alerts', { method: 'POST', body: JSON.stringify(alerts) })
+    notifyTeam([{ reason: 'check-failed', detail: String(error) }])
+    return []
+  })
+  if (alerts.length > 0) notifyTeam(alerts)
+
+  for (const alert of alerts) {
+    if (!('key' in alert) || alert.kind !== 'usage' || alert.reason === 'callback-due') continue
+    const body = (await journal.get(alert.endpoint, alert.key))?.request.body
+    if (!body || (await postReport({ alert, body }).catch(() => undefined)) !== alert.key) continue
+
+    // Before the alert ends. If the visit just left the list, its technician would record it again.
+    const visit = parseVisit(alert.operationId, { body: JSON.parse(body) })
+    await addToHistory(alert.scope, { ...visit, status: 'handed-over' })
+    await acknowledgeAlert(journal, alert, { by: 'app', why: 'handed over' })
+  }
+}
+
+/** A real app uses its error tracker. An alert has no body, and stays until the next check if this fails. */
+function notifyTeam(alerts: readonly object[]): void {
+  fetch('alerts', { method: 'POST', body: JSON.stringify(alerts) }).catch(() => {})
+}
+
+/** @returns the key that the office has echoed */
+async function postReport(report: object): Promise<unknown> {
+  const account = await getSignedInAccount()
+  if (!account) return undefined
+
+  const headers = { authorization: `Bearer ${account.token}`, 'content-type': 'application/json' }
+  const response = await fetch('billing/v1/reports', { method: 'POST', headers, body: JSON.stringify(report) })
+  return ((await response.json()) as { key?: unknown }).key
 }

@@ -33,7 +33,7 @@ export function createBilling(scope: string, onResult?: () => void): BillingClie
       // Runs at least once for each result, in the page or the service worker, also if the app was killed in between.
       async usage(outcome, { request }) {
         const visit = parseVisit(outcome.operationId, request)
-        // A rejected or expired visit stays in the waiting store, as `stuck`.
+        // A rejected or expired visit stays in the waiting store as `stuck`, until alerts.ts hands it over.
         if (outcome.status === 'succeeded') {
           await addToHistory(scope, { ...visit, status: 'booked', receiptId: outcome.receipt.id })
         } else if (outcome.status === 'canceled' && outcome.by === 'caller') {

@@ -9,6 +9,20 @@ export interface ApiState {
   /** The number of billed visits. */
   readonly effects: number
   readonly minutes: number
+  readonly reports: readonly ReportSummary[]
+}
+
+/** A visit that a phone has reported as stuck. */
+export interface ReportSummary {
+  /** The visit's ID. */
+  readonly visit: string
+  readonly customer: string
+  readonly minutes: number
+  readonly cause: string
+  /** The names of the visit's technician, and of the one who was signed in at the report. */
+  readonly owner: string
+  readonly reporter: string
+  readonly isBooked: boolean
 }
 
 export interface RequestSummary {
@@ -26,3 +40,6 @@ export interface FaultSwitch {
   readonly name: FaultName
   readonly on: boolean
 }
+
+/** What the panel posts: a fault's switch, or the ID of a visit that support books. */
+export type PanelAction = FaultSwitch | { readonly book: string }

@@ -1,6 +1,7 @@
-/** The developer panel: switches for the API's faults, its ledger, and the events of this page's client. */
+/** The developer panel: switches for the API's faults, support's side, the ledger, and the events of this page's client. */
 import type { BillingEvent } from 'billonce'
-import type { FaultSwitch, ApiState, RequestSummary, FaultName } from './dev-api.ts'
+import { getSiteName } from './accounts.ts'
+import type { ApiState, FaultName, PanelAction, ReportSummary, RequestSummary } from './dev-api.ts'
 import { byId, element, setText } from './dom.ts'
 
 const SWITCHES: readonly { readonly name: FaultName; readonly label: string; readonly hint: string }[] = [
@@ -16,10 +17,13 @@ export interface DevPanel {
   logEvent(event: BillingEvent): void
 }
 
-export function setUpDevPanel(): DevPanel {
+/** @param reportNow reports the phone's visits, however short their wait has been */
+export function setUpDevPanel(reportNow: () => Promise<void>): DevPanel {
   const sheet = byId('dev-panel-sheet', HTMLDialogElement)
   const requests = byId('dev-panel-requests', HTMLElement)
   const events = byId('dev-panel-events', HTMLElement)
+  const reports = byId('dev-panel-reports', HTMLElement)
+  let shownReports = ''
   const eventRows: HTMLElement[] = []
   const switches = new Map(
     SWITCHES.map(({ name, label, hint }) => {
@@ -48,8 +52,19 @@ export function setUpDevPanel(): DevPanel {
     const rows = (state?.requests ?? []).toReversed().slice(0, MAX_ROWS).map(createRequestRow)
     const nothing = state ? 'No request has arrived.' : 'The server of this page does not respond.'
     requests.replaceChildren(...(rows.length > 0 ? rows : [element('li', { class: 'nothing' }, nothing)]))
+    if (state) showReports(state.reports)
   }
-  const sync = async (change?: FaultSwitch): Promise<void> => {
+  const showReports = (latest: readonly ReportSummary[]): void => {
+    // A row that is replaced loses its focus, and a click in progress.
+    if (shownReports === JSON.stringify(latest)) return
+    shownReports = JSON.stringify(latest)
+
+    const rows = latest.map((report) => createReportRow(report, () => void sync({ book: report.visit })))
+    reports.replaceChildren(
+      ...(rows.length > 0 ? rows : [element('li', { class: 'nothing' }, 'No report has arrived.')]),
+    )
+  }
+  const sync = async (change?: PanelAction): Promise<void> => {
     try {
       const response = await fetch('dev-panel', change ? { method: 'POST', body: JSON.stringify(change) } : {})
       show(response.ok ? ((await response.json()) as ApiState) : undefined)
@@ -64,6 +79,7 @@ export function setUpDevPanel(): DevPanel {
     clearInterval(timer)
     timer = setInterval(() => void sync(), POLL_MS)
   })
+  byId('dev-panel-report', HTMLButtonElement).addEventListener('click', () => void reportNow().then(() => sync()))
   sheet.addEventListener('close', () => clearInterval(timer))
 
   return {
@@ -74,6 +90,21 @@ export function setUpDevPanel(): DevPanel {
       events.replaceChildren(...eventRows)
     },
   }
+}
+
+function createReportRow(report: ReportSummary, book: () => void): HTMLElement {
+  const { customer, minutes, cause, owner, reporter, isBooked } = report
+  const who = owner === reporter ? owner : `${owner}, reported by ${reporter}`
+  const what = `${getSiteName(customer)}, ${minutes} min`
+  const button = element('button', { type: 'button' }, 'Book')
+  button.addEventListener('click', book)
+
+  return element(
+    'li',
+    { class: 'report' },
+    element('span', { class: 'word' }, what, element('small', {}, who), element('small', {}, cause)),
+    isBooked ? element('span', {}, 'Booked') : button,
+  )
 }
 
 function createRequestRow({ atMs, key, account, did, response }: RequestSummary): HTMLElement {

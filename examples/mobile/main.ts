@@ -2,6 +2,7 @@
 import { NotCancelableError } from 'billonce'
 import { retryRejected } from 'billonce/admin'
 import { setUpAccountSheet } from './account-sheet.ts'
+import type { Account } from './accounts.ts'
 import { reportAlerts } from './alerts.ts'
 import { setUpDevPanel } from './dev-panel.ts'
 import { setUpVisitForm } from './visit-form.ts'
@@ -15,8 +16,8 @@ import type { Visit } from './visits.ts'
 
 const bar = byId('bar', HTMLElement)
 const sendNow = byId('send-now', HTMLButtonElement)
-const devPanel = setUpDevPanel()
-const session = createSessionManager(show)
+const devPanel = setUpDevPanel(() => report(0))
+const session = createSessionManager(show, showUserChange)
 const account = setUpAccountSheet(
   () => session.refresh(),
   () => session.signOut(),
@@ -29,6 +30,7 @@ const form = setUpVisitForm({
     void account.requestPersistenceOnce()
   },
   withdraw: (visit) => void withdraw(visit),
+  sendAgain: (visit) => void sendAgain(visit),
 })
 let shownScope: string | undefined
 let stopLogging = (): void => {}
@@ -43,6 +45,7 @@ function show(snapshot: Snapshot | undefined): void {
   document.body.dataset['signedIn'] = String(snapshot !== undefined)
   byId('sign-in', HTMLElement).hidden = snapshot !== undefined
   byId('app', HTMLElement).hidden = snapshot === undefined
+  byId('app', HTMLElement).inert = snapshot?.isSigningOut === true
   byId('status', HTMLElement).hidden = snapshot === undefined
   account.show(snapshot)
   if (!snapshot) return
@@ -96,6 +99,17 @@ async function sendAgain({ id }: Visit): Promise<void> {
   await retryRejected(billing, { kind: 'usage', subject: METER, operationId: id }, { keepAlert: true }).catch(() => {})
 }
 
+function showUserChange(next: Account | undefined): void {
+  const what = next ? `${next.name} has signed in` : 'you have signed out'
+  showNotice('The user has changed', `In another tab, ${what}. A visit that was still in the form is not recorded.`)
+}
+
+/** Alerts stay in the journal, so the next report makes up for one that fails. */
+async function report(olderThanMs?: number): Promise<void> {
+  await reportAlerts(olderThanMs).catch(() => {})
+  await session.refresh()
+}
+
 function showNotice(title: string, text: string): void {
   setText(byId('notice-title', HTMLElement), title)
   setText(byId('notice-text', HTMLElement), text)
@@ -112,10 +126,8 @@ for (const sheet of document.querySelectorAll('dialog')) {
 
 void session.refresh()
 
-// Alerts stay in the journal, so the next report makes up for one that fails.
-const report = (): void => void reportAlerts().catch(() => {})
-report()
-setInterval(report, 3_600_000)
+void report()
+setInterval(() => void report(), 3_600_000)
 
 // The service worker is optional. Without it, the app needs a network to open.
 navigator.serviceWorker?.register('./worker.js').catch(() => {})

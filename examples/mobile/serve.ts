@@ -8,12 +8,14 @@
 import { createServer, request as httpRequest } from 'node:http'
 import type { IncomingMessage, Server, ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
-import { text } from 'node:stream/consumers'
+import { json, text } from 'node:stream/consumers'
 import { fileURLToPath } from 'node:url'
-import type { FaultSwitch } from './dev-api.ts'
+import { accounts } from './accounts.ts'
+import type { PanelAction } from './dev-api.ts'
 import { buildApp } from './build.ts'
 import { startFakeApi } from './fake-api.ts'
 import type { MobileApi } from './fake-api.ts'
+import type { Report } from './office.ts'
 
 export interface RunningApp {
   /** With a trailing slash. */
@@ -22,18 +24,23 @@ export interface RunningApp {
   close(): Promise<void>
 }
 
-/** Starts the app and the API, by default on a free port. */
+/** Starts the app and the API, on a free port if `port` is absent or taken. */
 export async function startApp(options: { readonly port?: number } = {}): Promise<RunningApp> {
-  const server = createServer()
-  // Listen first, so that a taken port fails before the build.
-  await listen(server, options.port ?? 0)
-  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}/`
   const [files, api] = await Promise.all([buildApp(), startFakeApi()])
   const handleRequest = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
-    const { pathname } = new URL(request.url ?? '/', url)
-    if (pathname.startsWith('/billing/')) return proxyToApi(request, response, api)
+    const { pathname } = new URL(request.url ?? '/', 'http://127.0.0.1')
+    if (pathname.startsWith('/billing/')) {
+      if (!api.isReachable) request.socket.resetAndDestroy()
+      else if (pathname === '/billing/v1/reports') await receiveReport(request, response, api)
+      else proxyToApi(request, response, api)
+      return
+    }
     if (pathname === '/dev-panel') {
-      if (request.method === 'POST') api.setFault(JSON.parse(await text(request)) as FaultSwitch)
+      if (request.method === 'POST') {
+        const action = (await json(request)) as PanelAction
+        if ('book' in action) await api.office.book(action.book)
+        else api.setFault(action)
+      }
       response.writeHead(200, { 'content-type': 'application/json', 'cache-control': 'no-store' })
       response.end(JSON.stringify(api.getState()))
       return
@@ -50,11 +57,17 @@ export async function startApp(options: { readonly port?: number } = {}): Promis
     }
     response.writeHead(200, { 'content-type': file.type, 'cache-control': 'no-cache' }).end(file.body)
   }
-  server.on('request', (request, response) => {
+  const server = createServer((request, response) => {
     handleRequest(request, response).catch(() => response.destroy())
   })
+
+  // Listen last, so that every request finds the handler.
+  await listen(server, options.port ?? 0).catch((error: unknown) => {
+    if ((error as NodeJS.ErrnoException).code !== 'EADDRINUSE') throw error
+    return listen(server, 0)
+  })
   return {
-    url,
+    url: `http://127.0.0.1:${(server.address() as AddressInfo).port}/`,
     api,
     async close() {
       server.closeAllConnections()
@@ -64,12 +77,17 @@ export async function startApp(options: { readonly port?: number } = {}): Promis
   }
 }
 
+async function receiveReport(request: IncomingMessage, response: ServerResponse, api: MobileApi): Promise<void> {
+  const reporter = accounts.find(({ token }) => request.headers.authorization === `Bearer ${token}`)
+  if (!reporter) return void response.writeHead(401).end()
+
+  const report = (await json(request)) as Report
+  api.office.receive(report, reporter)
+  response.writeHead(200, { 'content-type': 'application/json' }).end(JSON.stringify({ key: report.alert.key }))
+}
+
 /** If the API breaks its connection, so does the proxy. */
 function proxyToApi(request: IncomingMessage, response: ServerResponse, api: MobileApi): void {
-  if (!api.isReachable) {
-    request.socket.resetAndDestroy()
-    return
-  }
   const inner = httpRequest(
     `${api.url}${(request.url ?? '').slice('/billing'.length)}`,
     { method: request.method, headers: request.headers },
@@ -97,9 +115,6 @@ async function listen(server: Server, port: number): Promise<void> {
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
   // The same port each time, because browser storage belongs to an origin.
   const port = Number(process.env['PORT'] ?? 4174)
-  const app = await startApp({ port }).catch((error: unknown) => {
-    if ((error as NodeJS.ErrnoException).code !== 'EADDRINUSE') throw error
-    return startApp()
-  })
+  const app = await startApp({ port })
   console.log(`app: ${app.url}`)
 }

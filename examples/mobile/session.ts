@@ -20,6 +20,8 @@ export interface Snapshot {
   readonly visits: readonly Visit[]
   /** The list is complete only if this is `known`. */
   readonly phase: WaitingState['phase']
+  /** The client is closing, so nothing can be recorded. */
+  readonly isSigningOut: boolean
 }
 
 export interface Session {
@@ -39,11 +41,18 @@ export interface SessionManager {
   signOut(): Promise<void>
 }
 
-/** @param show called after every change, with `undefined` if no user is signed in */
-export function createSessionManager(show: (snapshot: Snapshot | undefined) => void): SessionManager {
+/**
+ * @param show called after every change, with `undefined` if no user is signed in
+ * @param onUserChanged called when another tab has signed this tab's user out, and perhaps `account` in
+ */
+export function createSessionManager(
+  show: (snapshot: Snapshot | undefined) => void,
+  onUserChanged: (account: Account | undefined) => void,
+): SessionManager {
   let current: Session | undefined
   let unsubscribe = (): void => {}
   let visits: readonly Visit[] = []
+  let shown: Snapshot | undefined
   let isSigningOut = false
 
   const switchAccount = (account: Account | undefined): void => {
@@ -68,14 +77,16 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
   const refresh = coalesce(async () => {
     // This is a step of `refresh`, so that no other refresh reads from the closed client.
     if (isSigningOut) {
-      isSigningOut = false
       // Close while the user's token still works, because the user may never return. It takes three seconds at most.
-      await current?.billing.close()
+      await current?.billing.close().catch(() => {})
+      isSigningOut = false
       switchAccount(undefined)
       await signOut()
     }
 
-    switchAccount(await getSignedInAccount())
+    const signedIn = await getSignedInAccount()
+    if (current && current.account.scope !== signedIn?.scope) onUserChanged(signedIn)
+    switchAccount(signedIn)
     if (!current) return show(undefined)
 
     const { account, billing } = current
@@ -88,7 +99,8 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     ])
 
     visits = mergeVisits(visits, waiting, history)
-    show({ account, health, visits, phase })
+    shown = { account, health, visits, phase, isSigningOut }
+    show(shown)
   })
 
   for (const type of ['online', 'offline', 'pageshow', 'focus']) addEventListener(type, () => void refresh())
@@ -112,8 +124,17 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     refresh,
     async record(visit) {
       if (!current) throw new Error('No user is signed in.')
-      const { billing } = current
-      await recordVisit(billing, visit)
+      const { account, billing } = current
+      try {
+        // The client checks this too, but only if `credentials` returns within 25 ms.
+        if ((await getSignedInAccount())?.scope !== account.scope) throw new Error('The user has changed.')
+        await recordVisit(billing, visit)
+      } catch (error) {
+        // If another user has signed in, this says so, and resets the form.
+        await refresh()
+        throw error
+      }
+
       // The form shows the visit as soon as this resolves, which can be before the store's next notification.
       if (billing === current?.billing) visits = [...visits, { ...visit, status: 'saved' }]
 
@@ -126,6 +147,7 @@ export function createSessionManager(show: (snapshot: Snapshot | undefined) => v
     },
     async signOut() {
       isSigningOut = true
+      if (shown) show({ ...shown, isSigningOut })
       await refresh()
     },
   }

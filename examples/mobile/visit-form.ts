@@ -14,6 +14,7 @@ const MAX_MINUTES = 24 * 60
 export interface VisitFormActions {
   record(visit: NewVisit): Promise<void>
   withdraw(visit: Visit): void
+  sendAgain(visit: Visit): void
 }
 
 export interface VisitForm {
@@ -33,9 +34,14 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   const label = byId('record-label', HTMLElement)
   const problem = byId('problem', HTMLElement)
   const withdraw = byId('done-withdraw', HTMLButtonElement)
+  const again = byId('done-again', HTMLButtonElement)
   const next = byId('next', HTMLButtonElement)
   const badge = byId('done-badge', HTMLElement)
   let sites: readonly Site[] = []
+  /**
+   * Never preselected. "Record" takes the place of "Next visit", so a double tap or a repeated Enter would bill a visit
+   * that the technician has not made.
+   */
   let chosen: string | undefined
   let isRecording = false
   /** Set by the first submit. */
@@ -49,7 +55,9 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   }
   const showValue = (): void => {
     const now = readMinutes()
-    setText(label, now === undefined ? 'Record' : `Record ${formatMinutes(now)}`)
+    const text = now === undefined ? 'Record' : `Record ${formatMinutes(now)}`
+    setText(label, chosen === undefined ? 'Choose a site' : text)
+    button.disabled = chosen === undefined
     fewer.disabled = now !== undefined && now <= 1
     more.disabled = now !== undefined && now >= MAX_MINUTES
     minutes.setAttribute('aria-invalid', String(now === undefined))
@@ -84,25 +92,27 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   tiles.addEventListener('change', (event) => {
     chosen = (event.target as HTMLInputElement).value
     showProblem()
+    showValue()
   })
 
   form.addEventListener('submit', (event) => {
     event.preventDefault()
     const site = sites.find(({ customer }) => customer === chosen)
     const time = readMinutes()
-    if (isRecording) return
-    if (!site) return showProblem('Choose where you were.')
+    if (isRecording || !site) return
     if (time === undefined) {
       showProblem(`Enter whole minutes, from 1 to ${MAX_MINUTES}.`)
       return minutes.focus()
     }
     isRecording = true
-    draft ??= { id: randomOperationId(), endedAtMs: Date.now() }
+    // A change of user resets the form, which must then not show this visit's result.
+    const submitted = (draft ??= { id: randomOperationId(), endedAtMs: Date.now() })
     button.setAttribute('aria-disabled', 'true')
     actions
-      .record({ ...draft, customer: site.customer, minutes: time })
+      .record({ ...submitted, customer: site.customer, minutes: time })
       .then(
         () => {
+          if (draft !== submitted) return
           isRecorded = true
           showProblem()
           // Update the card before showing it. Otherwise its button would withdraw the previous visit.
@@ -111,7 +121,7 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
           next.focus()
           navigator.vibrate?.(12)
         },
-        () => showProblem('It could not be saved on this phone. Please try again.'),
+        () => draft === submitted && showProblem('It could not be saved on this phone. Please try again.'),
       )
       .finally(() => {
         isRecording = false
@@ -125,10 +135,11 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
     minutes.value = String(DEFAULT_MINUTES)
     showValue()
     toggle()
-    button.focus()
     if (latest) show(latest)
+    tiles.querySelector('input')?.focus()
   })
   withdraw.addEventListener('click', () => shown && actions.withdraw(shown))
+  again.addEventListener('click', () => shown && actions.sendAgain(shown))
   showValue()
 
   let latest: Snapshot | undefined
@@ -141,8 +152,6 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
       sites = snapshot.account.sites
       tiles.replaceChildren(...sites.map(createTile))
     }
-    // Preselect the next site that has not been visited today.
-    chosen ??= (sites.find(({ customer }) => !visited.has(customer)) ?? sites[0])?.customer
     for (const input of tiles.querySelectorAll('input')) {
       input.checked = input.value === chosen
       const been = input.parentElement?.querySelector<HTMLElement>('.been')
@@ -167,9 +176,10 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
     setText(byId('done-title', HTMLElement), status.label)
     setText(byId('done-what', HTMLElement), `${getSiteName(shown.customer)}, ${formatMinutes(shown.minutes)}`)
     setText(byId('done-more', HTMLElement), status.detail)
-    const hadFocus = document.activeElement === withdraw
+    const pressed = [withdraw, again].find((one) => one === document.activeElement)
     withdraw.hidden = status.canWithdraw !== true
-    if (hadFocus && withdraw.hidden) next.focus()
+    again.hidden = status.canSendAgain !== true
+    if (pressed?.hidden) next.focus()
   }
 
   return {

@@ -83,7 +83,7 @@ function createItem({ endedAtMs, minutes, customer }: Visit, actions: VisitActio
   const label = element('span', { class: 'status-label' })
   const more = element('p', {})
   const withdraw = element('button', { type: 'button', class: 'quiet' }, 'Withdraw')
-  const again = element('button', { type: 'button', class: 'quiet' }, 'Send again')
+  const again = element('button', { type: 'button', class: 'quiet again' }, 'Send again')
   const summary = element(
     'summary',
     {},

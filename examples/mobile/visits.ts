@@ -14,8 +14,7 @@ export interface NewVisit {
 
 export type Visit = NewVisit &
   (
-    | { readonly status: Exclude<WaitingStatus, 'stuck'> | 'withdrawn' }
-    | { readonly status: 'stuck'; readonly key: string }
+    | { readonly status: WaitingStatus | 'withdrawn' | 'handed-over' }
     | { readonly status: 'rejected'; readonly message: string }
     | { readonly status: 'booked'; readonly receiptId: string }
   )
@@ -26,12 +25,13 @@ export async function recordVisit(
   { id, endedAtMs, customer, minutes }: NewVisit,
 ): Promise<void> {
   await billing.recordUsage(
-    { meter: METER, quantity: minutes, customer, occurredAt: new Date(endedAtMs) },
+    // The API books each `metadata.visit` once, whether this phone or the office sends it.
+    { meter: METER, quantity: minutes, customer, occurredAt: new Date(endedAtMs), metadata: { visit: id } },
     { operationId: id, background: true },
   )
 }
 
-export function parseVisit(id: string, { body }: SentRequest): NewVisit {
+export function parseVisit(id: string, { body }: Pick<SentRequest, 'body'>): NewVisit {
   return { id, endedAtMs: Date.parse(body.occurredAt), customer: body.customer, minutes: Number(body.quantity) }
 }
 
@@ -42,7 +42,7 @@ export async function readWaitingVisit(billing: BillingClient, write: WaitingWri
 
   // If the journal fails, the store reports it, and "stuck" is still true.
   const outcome = await billing.find({ key: write.key }).catch(() => undefined)
-  if (outcome?.status !== 'rejected') return { ...visit, status: 'stuck', key: write.key }
+  if (outcome?.status !== 'rejected') return { ...visit, status: 'stuck' }
 
   return { ...visit, status: 'rejected', message: outcome.rejection.message ?? 'The server gave no reason.' }
 }

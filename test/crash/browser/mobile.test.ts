@@ -116,7 +116,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
     await using _ = browser
     await browser.run(openApp, { isOnline: true, isControlled: true })
     await browser.run(press, 'Maren')
-    await browser.run(press, 'Record ').then(() => browser.run(press, 'Next visit'))
+    await record(browser, ['Harbour Mill'])
     await expect.poll(() => readLabels(browser), settled).toEqual(['Recorded'])
     fakeApi.reset()
 
