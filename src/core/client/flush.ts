@@ -15,7 +15,7 @@ import { updateUnsentRequest } from '../model/entry/transitions.ts'
 export const DEVICE_CLOSE_MS = 3000
 
 /**
- * Gives each write one attempt: first those that have not had a result yet, including a meter's open sum, and then those
+ * Gives each write an attempt: first those that have not had a result yet, including a meter's open sum, and then those
  * that only wait for their backoff. The delivery still applies its own rules, such as `isOwed`.
  *
  * A failed attempt puts a write in doubt, while one that has had no effect can wait for its user. So after the first
@@ -46,7 +46,7 @@ export async function flushWaiting(
   }
 
   /** @returns whether the write has a result, or another tab holds its lease and sends it */
-  const send = async (listed: JournalEntry): Promise<boolean> => {
+  const send = async (listed: JournalEntry, mayRefresh = true): Promise<boolean> => {
     const entry = await journal.change(listed, closeIfBatch)
     if (isStopped || !isDeliverable(entry)) return true
 
@@ -55,8 +55,11 @@ export async function flushWaiting(
     const result = await delivery.join({ attempts: 1, deadlineAtMs, by: 'background' })
 
     const { entry: after, hasSent, lacksCredentials } = result
-    const isLimited = hasSent && isLimitResponse(after.attempts.at(-1))
-    isStopped ||= isLimited || lacksCredentials === true || !billingApi.connectivity.isOnline()
+    const attempt = hasSent ? after.attempts.at(-1) : undefined
+    isStopped ||= isLimitResponse(attempt) || lacksCredentials === true || !billingApi.connectivity.isOnline()
+
+    // A token often expires while the device is offline. The next attempt lets `credentials` refresh it.
+    if (mayRefresh && attempt?.why === 'unauthorized' && after.keyed) return await send(after, false)
     return isSettledByResponse(after) || after.claim !== null
   }
 

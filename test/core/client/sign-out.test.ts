@@ -1,5 +1,5 @@
 /** On a device, `close()` first sends what is waiting, because its user may be signing out and never return. */
-import { memoryJournal, standard } from 'billonce'
+import { memoryJournal, standard, tokenCredentials } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { meter } from 'billonce/meter'
 import { loseRequest, stall, status } from 'billonce/testing'
@@ -80,6 +80,29 @@ test('bills what waited offline, right after a launch', async () => {
   await signOut(relaunched)
 
   expect(ledger.effects).toHaveLength(20)
+})
+
+test.each([
+  ['refreshes a token that has expired offline, and bills everything', 'new', 3, 4],
+  ['gives up if the new token is rejected too', 'revoked', 0, 2],
+])('%s', async (_, refreshed, effects, requests) => {
+  let token = 'expired'
+  const credentials = tokenCredentials(({ forceRefresh }) => ({
+    scope: SCOPE,
+    token: forceRefresh ? (token = refreshed) : token,
+  }))
+  const { anotherClient, billing, ledger } = openTablet([status(401, { when: () => token !== 'new' })], { credentials })
+  Object.assign(navigator, { onLine: false })
+  await settled(print(billing, 3))
+  await signOut(billing)
+
+  Object.assign(navigator, { onLine: true })
+  const relaunched = anotherClient()
+  relaunched.start()
+  await signOut(relaunched)
+
+  expect(ledger.effects).toHaveLength(effects)
+  expect(ledger.requests.filter(({ method }) => method === 'POST')).toHaveLength(requests)
 })
 
 test('returns after three seconds on dead Wi-Fi, and puts only one write in doubt', async () => {
