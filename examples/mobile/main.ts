@@ -41,6 +41,8 @@ function show(snapshot: Snapshot | undefined): void {
     stopLogging()
     stopLogging = session.current?.billing.subscribe((event) => devPanel.logEvent(event)) ?? stopLogging
     form.reset()
+    // The report needs a signed-in user, who may leave again within the hour.
+    if (document.body.dataset['signedIn'] === 'false') void report()
   }
   document.body.dataset['signedIn'] = String(snapshot !== undefined)
   byId('sign-in', HTMLElement).hidden = snapshot !== undefined

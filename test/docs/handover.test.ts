@@ -486,15 +486,37 @@ describe('a trip that an earlier app has queued without its ID', () => {
     expect(await admin.findAlerts(phone.journal)).toHaveLength(1)
   })
 
-  test('is billed once with the upgrade step, if its user returns after the repair', async () => {
-    const step = blocksOf(readFile('docs/upgrading.md'), 'js').find(({ code }) => code.includes('usage.metadata'))
-    const [inUsageRoute, inReportsRoute] = step?.code.split('\n') ?? []
-    await using upgraded = await startTripsServer((code) =>
+  const findStep = (language: string, marker: string): string =>
+    blocksOf(readFile('docs/upgrading.md'), language).find(({ code }) => code.includes(marker))?.code ?? ''
+
+  function startUpgradedServer(): Promise<TripsServer> {
+    const [inUsageRoute, inReportsRoute] = findStep('js', 'usage.metadata').split('\n')
+    return startTripsServer((code) =>
       code
         .replace('const receipt =', `const usage = await c.req.json()\n${inUsageRoute}\n$&`)
         .replace('getAccount(scope), await c.req.json()', 'getAccount(scope), usage')
         .replace('JSON.parse(body)', `$&\n${inReportsRoute}`),
     )
+  }
+
+  test('is not billed again with the upgrade step, if the old server has booked it', async () => {
+    await using upgraded = await startUpgradedServer()
+    await upgraded.select('ALTER TABLE trips DROP trip CASCADE, ADD request_key text NOT NULL')
+    const phone = setUpPhone(upgraded.serve)
+    await phone.strandTrip(oldApp)
+    const [{ key } = { key: '' }] = (await phone.journal.list({}, 1)).entries
+    await upgraded.select(`INSERT INTO trips VALUES (DEFAULT, 'org_3', 'cus_1', 12, now(), '${key}')`)
+
+    await upgraded.select(findStep('sql', 'ADD trip'))
+    const tab = await phone.launch('ada', { afterDays: 2 })
+    await tab.drive('cus_1', 13)
+
+    expect(await upgraded.listTrips()).toEqual([TRIP, { ...TRIP, km: 13 }])
+    expect(tab.labels).toEqual([])
+  })
+
+  test('is billed once with the upgrade step, if its user returns after the repair', async () => {
+    await using upgraded = await startUpgradedServer()
     const phone = setUpPhone(upgraded.serve)
     await phone.strandTrip(oldApp)
     await (await phone.launch('ben', { afterDays: 2 })).signOut()
