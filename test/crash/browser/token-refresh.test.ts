@@ -39,7 +39,10 @@ async function setUp() {
 
     // Until the response arrives, another tab would send the used refresh token.
     await sleep(200)
-    return Response.json({ token: result.access_token, userId }, { headers: toCookie(userId, result.refresh_token) })
+    return Response.json(
+      { token: result.access_token, scope: `${userId}/live` },
+      { headers: toCookie(userId, result.refresh_token) },
+    )
   })
 
   /** Each request with a valid token, so that a second one shows even though its key is the same. */
