@@ -486,6 +486,19 @@ describe('a trip that an earlier app has queued without its ID', () => {
     expect(await admin.findAlerts(phone.journal)).toHaveLength(1)
   })
 
+  test('makes the new endTrip throw, and stays queued', async () => {
+    const phone = setUpPhone()
+    Object.assign(navigator, { onLine: false })
+    const old = await phone.launch('ada', oldApp)
+    const trip = await old.drive()
+    old.kill()
+    const tab = await phone.launch()
+
+    await expect(tab.endTrip(trip, 12)).rejects.toBeInstanceOf(billonce.OperationConflictError)
+
+    expect(tab.labels).toEqual([SAVED])
+  })
+
   const findStep = (language: string, marker: string): string =>
     blocksOf(readFile('docs/upgrading.md'), language).find(({ code }) => code.includes(marker))?.code ?? ''
 

@@ -32,9 +32,19 @@ export async function advanceTime(ms: number): Promise<void> {
 }
 
 /** The `postJson` that the mobile guide leaves to the app. */
-export function createPostJson(send: typeof fetch, session: { readonly token: string }) {
+export function createPostJson(send: typeof fetch, session: { readonly token: string; refresh?(): Promise<unknown> }) {
   return async (path: string, json: object): Promise<unknown> => {
-    const init = { method: 'POST', headers: { authorization: `Bearer ${session.token}` }, body: JSON.stringify(json) }
-    return await (await send(`https://api.example.com${path}`, init)).json()
+    const post = () =>
+      send(`https://api.example.com${path}`, {
+        method: 'POST',
+        headers: { authorization: `Bearer ${session.token}` },
+        body: JSON.stringify(json),
+      })
+
+    const response = await post()
+    if (response.status !== 401) return await response.json()
+
+    await session.refresh?.()
+    return await (await post()).json()
   }
 }
