@@ -1,8 +1,8 @@
 /** Explains the state of a refund or dispute, from the journal. Changes nothing. */
 import type { JournalEntry, JournalStore } from 'billonce/extend'
-import { decodeRefund, isRefundEntry, REFUND_KINDS } from '../refund/state.ts'
-import { escapeControls } from '../../../cli/output/format.ts'
-import type { Advice } from '../../../cli/explain/advice.ts'
+import { decodeRefund, isRefundEntry, REFUND_KINDS } from '../../addons/stripe/refund/state.ts'
+import { escapeControls } from '../output/format.ts'
+import type { Advice } from '../explain/advice.ts'
 import { DO_NOT_REFUND } from './alerts.ts'
 
 /** The refunds and disputes of an order, oldest first. */

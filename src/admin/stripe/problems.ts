@@ -1,11 +1,17 @@
 /** The problems of orders, refunds and renewals, from which `findAlerts` makes its alerts. */
-import { isReplaced, listSecondPayments } from '../../../admin/write-problems.ts'
-import type { Problem } from '../../../admin/write-problems.ts'
-import type { Contradiction, JournalEntry } from '../../../core/model/entry/entry.ts'
-import { DAY_MS } from '../../../core/util/time.ts'
-import { decodeRevision, findPaid, findRefundedPaymentId, FREE_PAYMENT_ID, isOrderEntry } from '../order/state.ts'
-import { decodeRefund, isCallbackDue, isRefundEntry } from '../refund/state.ts'
-import { isRenewalEntry, listRenewalProblems } from '../renewals/state.ts'
+import { isReplaced, listSecondPayments } from '../write-problems.ts'
+import type { Problem } from '../write-problems.ts'
+import type { Contradiction, JournalEntry } from '../../core/model/entry/entry.ts'
+import { DAY_MS } from '../../core/util/time.ts'
+import {
+  decodeRevision,
+  findPaid,
+  findRefundedPaymentId,
+  FREE_PAYMENT_ID,
+  isOrderEntry,
+} from '../../addons/stripe/order/state.ts'
+import { decodeRefund, isCallbackDue, isRefundEntry } from '../../addons/stripe/refund/state.ts'
+import { isRenewalEntry, listRenewalProblems } from '../../addons/stripe/renewals/state.ts'
 
 /**
  * How long a Checkout Session may stay open before it raises an alert. It expires within 24 hours

@@ -1,10 +1,10 @@
 /** `show --ask-stripe`: explains an order by its live status instead of the stored one. */
 import type { JournalEntry } from 'billonce/extend'
 import type { Command } from 'commander'
-import { usageError } from '../../../cli/errors.ts'
-import type { EntryTraits } from '../../../cli/explain/traits.ts'
-import { parseBaseUrl } from '../../../cli/input/base-url.ts'
-import { isOrderEntry } from '../order/state.ts'
+import { usageError } from '../errors.ts'
+import type { EntryTraits } from '../explain/traits.ts'
+import { parseBaseUrl } from '../input/base-url.ts'
+import { isOrderEntry } from '../../addons/stripe/order/state.ts'
 import { fetchIntentStatus } from './live-intent.ts'
 import { getOrderTraits } from './traits.ts'
 

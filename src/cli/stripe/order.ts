@@ -1,11 +1,13 @@
 /** Explains the state of a Stripe order, from the journal or from the live payment intent. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { decodeRevision, findRefundedPaymentId, FREE_PAYMENT_ID, findPaid } from '../order/state.ts'
-import { escapeControls } from '../../../cli/output/format.ts'
-import type { Advice } from '../../../cli/explain/advice.ts'
+import { decodeRevision, findRefundedPaymentId, FREE_PAYMENT_ID, findPaid } from '../../addons/stripe/order/state.ts'
+import { escapeControls } from '../output/format.ts'
+import type { Advice } from '../explain/advice.ts'
 import { DUE_CALLBACK } from './alerts.ts'
 import type { LiveIntent } from './live-intent.ts'
-import { DO_NOT_CHARGE } from '../../../cli/explain/write.ts'
+import { DO_NOT_CHARGE } from '../explain/write.ts'
+
+export { ORDER_KIND } from '../../addons/stripe/entry.ts'
 
 interface Explanation {
   readonly meaning: string

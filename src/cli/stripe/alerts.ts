@@ -1,9 +1,9 @@
 /** The advice for the orders, refunds and renewals of `stripePayments`, which only the backend sends. */
 import type { EntryAlert } from 'billonce/admin'
-import { isWaitingGrantEntry } from '../renewals/waiting-grant-state.ts'
-import { formatIsoTime } from '../../../cli/output/format.ts'
-import type { Advice, Choice } from '../../../cli/explain/advice.ts'
-import { DO_NOT_CHARGE, DONE } from '../../../cli/explain/write.ts'
+import { isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
+import { formatIsoTime } from '../output/format.ts'
+import type { Advice, Choice } from '../explain/advice.ts'
+import { DO_NOT_CHARGE, DONE } from '../explain/write.ts'
 
 /** The alerts that no ordinary write has. */
 export type StripeAlertReason = 'payment-failed' | 'refund-failed'

@@ -1,8 +1,8 @@
 /** Explains the entry of a subscription, an invoice, a reversal, a waiting grant or the sweep. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../renewals/state.ts'
-import { decodeWaitingGrant, isWaitingGrantEntry } from '../renewals/waiting-grant-state.ts'
-import { escapeControls, formatIsoTime } from '../../../cli/output/format.ts'
+import { decodeSweep, decodeTracked, isSweepEntry, toOptionName } from '../../addons/stripe/renewals/state.ts'
+import { decodeWaitingGrant, isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
+import { escapeControls, formatIsoTime } from '../output/format.ts'
 
 export const ONLY_BACKEND_RENEWS =
   'Only your backend reads renewals and runs their callbacks. If one is due, fix the error that onError reports, and call payments.resume().'

@@ -1,9 +1,9 @@
 /** What `billonce/admin` may list and change of the entries of `stripePayments`. Each function takes any entry. */
-import { throwInvalid } from '../../../core/errors.ts'
-import type { ListFilter } from '../../../core/journal/store.ts'
-import type { JournalEntry } from '../../../core/model/entry/entry.ts'
-import type { EvidenceSource } from '../../../core/model/response/evidence.ts'
-import type { Payment } from '../answer.ts'
+import { throwInvalid } from '../../core/errors.ts'
+import type { ListFilter } from '../../core/journal/store.ts'
+import type { JournalEntry } from '../../core/model/entry/entry.ts'
+import type { EvidenceSource } from '../../core/model/response/evidence.ts'
+import type { Payment } from '../../addons/stripe/answer.ts'
 import {
   decodeRevision,
   findPaid,
@@ -11,10 +11,10 @@ import {
   isChangedByPruning,
   isOrderEntry,
   toNextVersion,
-} from '../order/state.ts'
-import { getRefundFacts, isRefundEntry } from '../refund/state.ts'
-import { isRenewalEntry, isSweepEntry, isTrackedEntry } from '../renewals/state.ts'
-import { isWaitingGrantEntry } from '../renewals/waiting-grant-state.ts'
+} from '../../addons/stripe/order/state.ts'
+import { getRefundFacts, isRefundEntry } from '../../addons/stripe/refund/state.ts'
+import { isRenewalEntry, isSweepEntry, isTrackedEntry } from '../../addons/stripe/renewals/state.ts'
+import { isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
 
 /** Omits Stripe's internal records and other scopes' objects. An alert can name the sweep, so a search finds that. */
 export function isListed(entry: JournalEntry, { keyPrefix, kind, operationId }: ListFilter): boolean {

@@ -1,7 +1,7 @@
 /** Asks Stripe for the status of an order. Changes nothing. */
 import type { JournalEntry } from 'billonce/extend'
-import { CliError, EXIT, usageError } from '../../../cli/errors.ts'
-import { decodeRevision } from '../order/state.ts'
+import { CliError, EXIT, usageError } from '../errors.ts'
+import { decodeRevision } from '../../addons/stripe/order/state.ts'
 
 /** A payment intent's status, as just fetched from Stripe. */
 export interface LiveIntent {
