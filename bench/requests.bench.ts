@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { memoryJournal } from 'billonce'
 import { stripePayments } from 'billonce/stripe'
-import type { CheckoutParams, StripePayments } from 'billonce/stripe'
+import type { StripePayments } from 'billonce/stripe'
 import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe } from 'billonce/testing/stripe'
 import { progress, report } from './report.ts'
@@ -31,7 +31,7 @@ class Shop {
   requests = 0
   readonly payments: StripePayments
   readonly #stripe: Stripe
-  readonly #id: string
+  #id: string
   readonly #createdAt = Date.now()
   #url = ''
 
@@ -61,17 +61,24 @@ class Shop {
     assert.equal((await this.payments.charge(this.#id, order)).status, expected)
   }
 
-  async checkout({ quantity = 1, isGuest = true, isPlan = false } = {}): Promise<void> {
-    const params: CheckoutParams = {
-      stripe: {
-        ...(isPlan && { mode: 'subscription' }),
-        line_items: [{ price: isPlan ? 'price_plan' : 'price_pack', quantity }],
-      },
-      customer: isGuest && !isPlan ? undefined : `cus_${this.#id}`,
+  async checkout({ quantity = 1, isGuest = true } = {}): Promise<void> {
+    const answer = await this.payments.checkout(this.#id, {
+      stripe: { line_items: [{ price: 'price_pack', quantity }] },
+      customer: isGuest ? undefined : `cus_${this.#id}`,
       createdAt: this.#createdAt,
-    }
-    const answer = await this.payments.checkout(this.#id, params)
+    })
     assert.ok(answer.status === 'requires-action', answer.status)
+    this.#url = answer.url
+  }
+
+  async signUp(): Promise<void> {
+    const answer = await this.payments.signUp(this.#id, {
+      stripe: { line_items: [{ price: 'price_plan', quantity: 1 }] },
+      customer: `cus_${this.#id}`,
+      createdAt: this.#createdAt,
+    })
+    assert.ok(answer.status === 'requires-action', answer.status)
+    this.#id = answer.orderId
     this.#url = answer.url
   }
 
@@ -107,7 +114,7 @@ interface History {
 const DECLINED = 'pm_card_chargeDeclined'
 const open: Step = (shop) => shop.checkout()
 const openAsCustomer: Step = (shop) => shop.checkout({ isGuest: false })
-const subscribe: Step = (shop) => shop.checkout({ isPlan: true })
+const subscribe: Step = (shop) => shop.signUp()
 const pay: Step = (shop) => shop.charge('pm_card_visa', 'paid')
 const decline: Step = (shop) => shop.charge(DECLINED, 'declined')
 
@@ -122,7 +129,7 @@ const CALLS: readonly History[] = [
   { name: 'checkout after the session expired, as a guest', before: open, afterHours: 25, call: open },
   { name: 'the same as a customer', before: openAsCustomer, afterHours: 25, call: openAsCustomer },
   { name: 'find, on the success page', before: open, afterHours: 1, call: (shop) => shop.payAndReturn() },
-  { name: 'checkout of a subscription', afterHours: 1, call: subscribe },
+  { name: 'signUp', afterHours: 1, call: subscribe },
   { name: 'find, after subscribing', before: subscribe, afterHours: 1, call: (shop) => shop.payAndReturn() },
   { name: 'cancel an open session', before: open, afterHours: 1, call: (shop) => shop.cancel() },
   { name: 'cancel after the session expired', before: open, afterHours: 25, call: (shop) => shop.cancel() },

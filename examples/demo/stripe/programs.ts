@@ -94,9 +94,13 @@ export const checkouts: Record<Program, (purchase: Purchase, redirect: Redirect)
   async billonce({ price, ...params }, redirect) {
     const { stripePayments } = await import('billonce/stripe')
     const payments = stripePayments({ ...paymentOptions, checkout: true })
-    const answer = await payments.checkout(order.id, { stripe: { ...params, line_items: [{ price, quantity: 1 }] } })
+    const stripe = { line_items: [{ price, quantity: 1 }] }
+    const answer =
+      params.mode === 'subscription'
+        ? await payments.signUp('plan', { stripe, customer: params.customer })
+        : { ...(await payments.checkout(order.id, { stripe })), orderId: order.id }
     if (answer.status === 'requires-action') await redirect(answer.url)
-    const found = await payments.find(order.id)
+    const found = await payments.find(answer.orderId)
     await payments.close()
     return found?.status === 'paid' ? 'paid' : 'unknown'
   },

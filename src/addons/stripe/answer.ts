@@ -39,7 +39,7 @@ export interface PaidSession {
   readonly customer: string | undefined
   /** Your `metadata`, as it was in the session that was paid. */
   readonly metadata: Readonly<Record<string, string>>
-  /** `sub_…`: the subscription that a session in the mode `subscription` has started. */
+  /** `sub_…`: the subscription that a sign-up has started. */
   readonly subscription?: string
 }
 
@@ -71,29 +71,25 @@ export type CheckoutAnswer =
   | { readonly status: 'requires-action'; readonly url: string }
   | Exclude<Answer, { readonly status: 'requires-action' | 'declined' }>
 
-/** The result of `payments.checkout` in the mode `subscription`. */
-export type SubscriptionCheckoutAnswer =
-  | CheckoutAnswer
-  /**
-   * The first payment has failed, but Stripe keeps `subscription` active, so another session would start a second one.
-   * `checkout` works again once you have canceled it at Stripe.
-   */
-  | { readonly status: 'refused'; readonly code: 'subscription-unpaid'; readonly subscription: string }
-
 /**
  * The result of `payments.checkout` for Stripe's embedded form. For `requires-action`, pass `clientSecret` to Stripe.js
  * in the customer's browser. Do not store or log it.
  */
 export type EmbeddedCheckoutAnswer =
   | { readonly status: 'requires-action'; readonly clientSecret: string }
-  | Exclude<SubscriptionCheckoutAnswer, { readonly status: 'requires-action' }>
+  | Exclude<CheckoutAnswer, { readonly status: 'requires-action' }>
 
 /** The result of `payments.signUp`. For `requires-action`, redirect the customer to `url`. It is never `paid`. */
 export type SignUpAnswer = {
   /** The order that the answer is about, such as `plan:user-7:2`. Your callbacks get the same ID. */
   readonly orderId: string
 } & (
-  | Exclude<SubscriptionCheckoutAnswer, { readonly status: 'paid' }>
+  | Exclude<CheckoutAnswer, { readonly status: 'paid' }>
+  /**
+   * The first payment has failed, but Stripe keeps `subscription` active, so another session would start a second one.
+   * `signUp` works again once you have canceled it at Stripe.
+   */
+  | { readonly status: 'refused'; readonly code: 'subscription-unpaid'; readonly subscription: string }
   /** The customer has a subscription that has not ended, so nothing was bought. */
   | { readonly status: 'subscribed'; readonly subscription: Subscription }
 )

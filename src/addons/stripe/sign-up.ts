@@ -1,6 +1,6 @@
 /**
  * `payments.signUp`: at most one live subscription for a customer. It chooses one of the orders `name:1`, `name:2`, …,
- * and leaves the rest to `checkout`. It stores nothing of its own.
+ * and leaves the rest to `Orders.checkout`. It stores nothing of its own.
  *
  * Concurrent calls need no lock. They choose the same order, which has only one payable session, and they move on from
  * an order only once it is paid or closed, which is permanent.
@@ -152,7 +152,7 @@ export class SignUp {
     if (live) return this.#answer({ status: 'subscribed', subscription: live }, findOrder(live)?.id)
 
     const checkout = this.#buildCheckout({ hasTrial: !subscriptions.some(findOrder) })
-    const answer = await this.#context.orders.checkout(this.#orderId, checkout, { isOffered: false })
+    const answer = await this.#context.orders.checkout(this.#orderId, checkout)
     if (answer.status === 'paid') return AGAIN
     if (answer.status !== 'refused' || answer.code === 'not-possible' || answer.code === 'too-many-tries')
       return this.#answer(answer)

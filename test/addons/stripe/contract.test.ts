@@ -20,6 +20,7 @@ import Stripe from 'stripe'
 import { afterAll, afterEach, describe, expect, onTestFinished, test } from 'vitest'
 import { API_VERSION } from '../../../src/addons/stripe/api/form.ts'
 import { casesOfRun } from '../../support/length.ts'
+import { checkoutInAnyMode } from './checkout/any-mode.ts'
 import { readSandboxKey } from './sandbox-key.ts'
 
 type SessionParams = Stripe.Checkout.SessionCreateParams
@@ -693,7 +694,11 @@ describe.for(casesOfRun(accounts))('%s', ([accountName, secretKey, fake]) => {
     ])('keep one %s session open for two calls, and expire it on cancel', async (_kind, params) => {
       const [payments, customer] = [setUp(), await newCustomer()]
       const checkout = () =>
-        payments.checkout('order-1', { customer, lifetimeMs: 30 * 60_000, stripe: { ...params, ...NOT_MANAGED } })
+        checkoutInAnyMode(payments, 'order-1', {
+          customer,
+          lifetimeMs: 30 * 60_000,
+          stripe: { ...params, ...NOT_MANAGED },
+        })
 
       const first = await checkout()
       expect(first).toMatchObject({ status: 'requires-action' })

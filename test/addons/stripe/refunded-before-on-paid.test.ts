@@ -25,6 +25,7 @@ import {
 } from './guarantees/actions.ts'
 import { chairs, entryOf, openShop } from './shop.ts'
 import type { Shop } from './shop.ts'
+import { checkoutInAnyMode } from './checkout/any-mode.ts'
 
 virtualTime()
 
@@ -58,7 +59,7 @@ async function openSession(
     line_items: [{ price, quantity: 1 }],
     locale,
   } as const
-  const answer = await settled(shop.payments.checkout(ID, { stripe, customer: 'cus_1', account }))
+  const answer = await settled(checkoutInAnyMode(shop.payments, ID, { stripe, customer: 'cus_1', account }))
   return answer.status === 'requires-action' ? answer.url : expect.fail(answer.status)
 }
 

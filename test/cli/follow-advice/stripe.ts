@@ -10,6 +10,7 @@ import { chairs, openShop } from '../../addons/stripe/shop.ts'
 import { advanceTime } from '../../support/world.ts'
 import { defineRows, openJournalFile, ORDER, travel } from './row.ts'
 import type { Step } from './row.ts'
+import { checkoutInAnyMode } from '../../addons/stripe/checkout/any-mode.ts'
 
 async function openBackend() {
   const { journal, flags } = openJournalFile()
@@ -38,7 +39,7 @@ async function openBackend() {
         line_items: [{ price, quantity: 1 }],
         locale,
       } as const
-      const answer = await shop.payments.checkout(ORDER, { stripe: params, customer: 'cus_1' })
+      const answer = await checkoutInAnyMode(shop.payments, ORDER, { stripe: params, customer: 'cus_1' })
       return answer.status === 'requires-action' ? answer.url : expect.fail(answer.status)
     },
     sendWebhooks: async () => {

@@ -1,4 +1,4 @@
-/** Validates the parameters of `payments.checkout`. */
+/** Validates the parameters of `payments.checkout`, and those that `signUp` builds. */
 import { assertKnownOptions, assertObject } from '../../../core/util/option-readers.ts'
 import { mustBe, throwInvalid } from '../../../core/errors.ts'
 import { isJsonObject } from '../../../core/util/json.ts'
@@ -16,10 +16,11 @@ import { digest, DIGEST_PREFIXES } from './state.ts'
 export interface CheckoutParams {
   /**
    * The parameters for creating the session, under Stripe's names, such as `line_items`, `metadata` and `cancel_url`
-   * (https://docs.stripe.com/api/checkout/sessions/create). `mode` is `payment` (the default) or `subscription`, and
-   * `ui_mode` is `hosted_page` (the default) or `embedded_page`.
+   * (https://docs.stripe.com/api/checkout/sessions/create). `mode` is `payment`, and `ui_mode` is `hosted_page` (the
+   * default) or `embedded_page`.
    *
    * These throw:
+   * - `mode: 'subscription'`, because another order ID would start a second subscription. Use `signUp`.
    * - `mode: 'setup'`, because no money moves. Use Stripe's SDK.
    * - `ui_mode: 'elements'` or `'form'`, which change a session after its creation. Use `embedded_page`, or your own
    *   form.
@@ -30,8 +31,8 @@ export interface CheckoutParams {
    */
   readonly stripe: FormFields
   /**
-   * Stripe's customer ID, `cus_…`. A subscription requires it. Otherwise pass it if you have one: billonce can then
-   * look for the order's earlier sessions among this customer's, which is faster.
+   * Stripe's customer ID, `cus_…`. Pass it if you have one: billonce can then look for the order's earlier sessions
+   * among this customer's, which is faster.
    */
   readonly customer?: string | null | undefined
   /** The connected account that receives the money, `acct_…`. */
@@ -67,13 +68,7 @@ export interface CheckoutParams {
   readonly intent?: string | null | undefined
 }
 
-/** The parameters of a Checkout Session that starts a subscription. The order is the sign-up, such as `plan:user-7:1`. */
-export interface SubscriptionCheckoutParams extends CheckoutParams {
-  readonly stripe: FormFields & { readonly mode: 'subscription' }
-  readonly customer: string
-}
-
-/** The parameters of a Checkout Session that is shown in your own page, in either mode. */
+/** The parameters of a Checkout Session that is shown in your own page. */
 export interface EmbeddedCheckoutParams extends CheckoutParams {
   readonly stripe: FormFields & { readonly ui_mode: 'embedded_page' | 'embedded' }
 }
@@ -105,18 +100,26 @@ const FORBIDDEN_PARAMS: Readonly<Record<string, string>> = {
 }
 const OWN_METADATA: readonly string[] = Object.values(INTENT_METADATA)
 
+const USE_SIGN_UP =
+  "cannot be 'subscription', because another order ID would start a second subscription. Nothing was sent. Use signUp. If your order IDs end in :1, :2 and so on, pass their prefix as its name, so that open sessions stay valid"
+
+/** @throws {InvalidInputError} the parameters are those of a subscription */
+export function assertOneTime(given: CheckoutParams): void {
+  assertObject(given, 'params')
+  assertObject(given.stripe, 'stripe')
+  if (given.stripe['mode'] === 'subscription') throwInvalid('stripe.mode', USE_SIGN_UP)
+}
+
 /** @throws {InvalidInputError} naming the invalid field */
 export function checkCheckout(given: CheckoutParams, defaultReturnUrl: string, nowMs: number): CheckedCheckout {
-  assertObject(given, 'params')
   assertKnownOptions(given, ['account', 'createdAt', 'customer', 'intent', 'lifetimeMs', 'returnUrl', 'stripe'], '')
-  assertObject(given.stripe, 'stripe')
   const { customer: stripeCustomer, ...stripe } = readForm(given.stripe, 'stripe') as FormFields
   for (const [name, why] of Object.entries(FORBIDDEN_PARAMS))
     if (stripe[name] !== undefined) throwInvalid(`stripe.${name}`, `cannot be set: ${why}`)
 
   const mode = stripe['mode'] ?? 'payment'
   const isSubscription = mode === 'subscription'
-  mustBe(isSubscription || mode === 'payment', 'stripe.mode', 'payment or subscription')
+  mustBe(isSubscription || mode === 'payment', 'stripe.mode', 'payment, or left out')
 
   const uiMode = stripe['ui_mode'] ?? 'hosted_page'
   const isEmbedded = uiMode === 'embedded_page' || uiMode === 'embedded'

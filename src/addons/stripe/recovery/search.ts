@@ -9,7 +9,6 @@ import { findRevisionNumber, INTENTS_PATH, SESSIONS_PATH } from '../entry.ts'
 import { INTENT_METADATA, parseIntent } from '../api/intent.ts'
 import type { Intent } from '../api/intent.ts'
 import { parseSession } from '../api/session.ts'
-import { isLaterOrderId } from '../order-ids.ts'
 import { searchSubscriptionSessions } from '../api/subscription.ts'
 import { ExpiringCache } from '../order/cache.ts'
 import type { SearchPlan } from './search-plan.ts'
@@ -28,13 +27,6 @@ type SearchTarget = SearchPlan['accounts'][number]
 /** Maps a PaymentIntent or session of the order to its revision number, and any other to `undefined`. */
 type Identify = (intent: Intent) => number | undefined
 
-export interface SearchResult {
-  /** The order's PaymentIntents and Checkout Sessions. */
-  readonly found: readonly FoundIntent[]
-  /** The IDs of the customer's sign-ups that `nextOrderId` offers only after this one. */
-  readonly laterSignUps: readonly string[]
-}
-
 export class IntentSearch {
   readonly #clock: Clock
   // The two caches below may be stale without harm. A PaymentIntent that was created after a result was cached is in
@@ -50,14 +42,13 @@ export class IntentSearch {
     this.#recent = new ExpiringCache(clock, MINUTE_MS)
   }
 
-  /** @returns `undefined` if a request failed */
-  async find(stripe: StripeApi, plan: SearchPlan): Promise<SearchResult | undefined> {
+  /** @returns the order's PaymentIntents and Checkout Sessions, or `undefined` if a request failed */
+  async find(stripe: StripeApi, plan: SearchPlan): Promise<readonly FoundIntent[] | undefined> {
     const cacheKey = JSON.stringify([plan.identity.operationId, plan.sessions, !plan.open, plan.accounts])
-    if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return { found: [], laterSignUps: [] }
+    if (plan.cache !== 'never' && this.#empty.get(cacheKey)) return []
 
     const startMs = this.#clock.nowMs()
     const found = new Map<string, FoundIntent>()
-    const laterSignUps = new Set<string>()
     const identify = createIdentifier(plan.identity)
 
     for (const target of plan.accounts) {
@@ -71,17 +62,16 @@ export class IntentSearch {
       for (const intent of intents) {
         const revisionNumber = identify(intent)
         if (revisionNumber !== undefined) found.set(intent.id, { intent, account: target.account, revisionNumber })
-        else if (isLaterSignUp(intent, plan.identity, target)) laterSignUps.add(intent.order)
       }
     }
 
     // Stripe allows only 20 searches a second. And a slow search may have used up its caller's time limit, so that the
     // next call would time out too if it had to search again.
     const isSlow = this.#clock.nowMs() - startMs > SLOW_SEARCH_MS
-    if (found.size + laterSignUps.size === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
+    if (found.size === 0 && plan.cache !== 'never' && (isSlow || plan.cache === 'always'))
       this.#empty.set(cacheKey, true)
 
-    return { found: [...found.values()], laterSignUps: [...laterSignUps] }
+    return [...found.values()]
   }
 
   async #findInAccount(
@@ -225,15 +215,6 @@ function canRelyOnCustomer({ isLost, mayPredateJournal }: SearchPlan, { customer
 /** For a list that we have limited on purpose. What an ordinary call misses there is adopted from its webhook. */
 function acceptCutShort(result: ListResult): ListResult {
   return result.kind === 'cut-short' ? { ...result, kind: 'complete' } : result
-}
-
-function isLaterSignUp(
-  { scope, order, customer, session }: Intent,
-  identity: OperationIdentity,
-  target: SearchTarget,
-): boolean {
-  const isSignUp = session?.isSubscription === true && scope === identity.scope && customer === target.customer
-  return isSignUp && isLaterOrderId(order, identity.operationId)
 }
 
 function createIdentifier(identity: OperationIdentity): Identify {

@@ -7,6 +7,7 @@ import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, HOUR_MS, ID, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { backUp, createJournal, restore } from '../simulation/database.ts'
 import { HostedShop, PACK, PLAN } from './hosted-shop.ts'
+import { checkoutInAnyMode } from './any-mode.ts'
 
 virtualTime()
 
@@ -151,8 +152,8 @@ test('a processing payment keeps blocking, also behind a newer one in 3-D Secure
   const shop = new HostedShop({ expireDuringPayment: 'let-finish' })
   const params = { stripe: PLAN, customer: 'cus_1' }
   shop.pay(await shop.open(params), VISA, { isSlow: true })
-  const other = await settled(shop.payments.checkout('other', params))
+  const other = await settled(checkoutInAnyMode(shop.payments, 'other', params))
   shop.stripe.paySession(other.status === 'requires-action' ? other.url : '', THREE_D_SECURE)
   await advanceTime(2 * DAY_MS)
-  expect(await settled(shop.payments.checkout(ID, params))).toEqual({ status: 'processing' })
+  expect(await settled(checkoutInAnyMode(shop.payments, ID, params))).toEqual({ status: 'processing' })
 })

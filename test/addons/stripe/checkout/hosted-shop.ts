@@ -19,6 +19,7 @@ import type { Shop } from '../shop.ts'
 import { createJournal } from '../simulation/database.ts'
 import { listPayable } from '../simulation/payable.ts'
 import { Process } from '../simulation/process.ts'
+import { checkoutInAnyMode } from './any-mode.ts'
 
 export const PACK = { line_items: [{ price: 'price_pack', quantity: 1 }], metadata: { owner: 'ada' } }
 export const TWO_PACKS = { line_items: [{ price: 'price_pack', quantity: 2 }], metadata: { owner: 'bob' } }
@@ -80,7 +81,7 @@ export class HostedShop {
 
   /** Calls `checkout` without advancing the time, so that calls can overlap. */
   async startCheckout(params: Partial<CheckoutParams> = {}, payments = this.payments): Promise<CheckoutAnswer> {
-    const answer = await payments.checkout(ID, { ...this.defaults, ...params })
+    const answer = await checkoutInAnyMode(payments, ID, { ...this.defaults, ...params })
     if (answer.status === 'requires-action') this.urls.add(getPage(answer))
     this.#check()
     return answer

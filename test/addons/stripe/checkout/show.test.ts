@@ -7,6 +7,7 @@ import { billonce, temporaryFolder } from '../../../cli/cli.ts'
 import { DEBIT, ID } from '../guarantees/actions.ts'
 import { chairs, openShop } from '../shop.ts'
 import { PLAN } from './hosted-shop.ts'
+import { checkoutInAnyMode } from './any-mode.ts'
 
 async function setUp() {
   const folder = temporaryFolder()
@@ -52,7 +53,7 @@ test("billonce show prints a Checkout Session's stored and live state, but never
 
 test('billonce show does not call a session unpaid while its subscription is alive', async () => {
   const { shop, show, showLive } = await setUp()
-  await shop.payments.checkout(ID, { stripe: PLAN, customer: 'cus_1' })
+  await checkoutInAnyMode(shop.payments, ID, { stripe: PLAN, customer: 'cus_1' })
   const { intent, session } = shop.stripe.paySession(shop.stripe.ledger.sessions[0]?.id ?? '', DEBIT)
   expect(await showLive()).toMatch(/Stripe says now: its subscription has started/)
   shop.stripe.settle(intent?.id ?? '', 'failed')

@@ -9,6 +9,7 @@ import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { DAY_MS, DEBIT, expiredKey, stripeError, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
 import { createJournal } from '../simulation/database.ts'
+import { checkoutInAnyMode } from './any-mode.ts'
 
 virtualTime()
 
@@ -36,7 +37,7 @@ function openSaas(options?: StripeOptions) {
   }
   const checkout = async (id: string): Promise<string> => {
     const answer = await settled(
-      shop.payments.checkout(id, { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
+      checkoutInAnyMode(shop.payments, id, { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
     )
     return answer.status === 'requires-action' ? answer.url : expect.fail(`No page: ${JSON.stringify(answer)}`)
   }
@@ -164,7 +165,23 @@ test('a first debit is processing, and after its failure subscription-unpaid unt
   expect(shop.told).toEqual([])
 })
 
-describe('after nextOrderId and checkout', () => {
+test.for(['hosted_page', 'embedded_page'])(
+  'checkout throws for a subscription in a %s, and names signUp',
+  async (uiMode) => {
+    const { shop, stripe } = openSaas()
+    const params = { stripe: { ...PRO, mode: 'subscription', ui_mode: uiMode } }
+
+    await expect(shop.payments.checkout('plan:ada:1', params)).rejects.toMatchObject({
+      name: 'InvalidInputError',
+      field: 'stripe.mode',
+      message: expect.stringContaining('Use signUp'),
+    })
+
+    expect(stripe.ledger.requests).toEqual([])
+  },
+)
+
+describe('after orders whose IDs the application has chosen', () => {
   test('hands out the session that is open', async () => {
     const { shop, open, checkout } = openSaas()
     await settled(shop.payments.cancel('plan:ada:1'))
@@ -340,7 +357,7 @@ test('the customer reads what her click has done', async () => {
   expect(await read()).toMatch(/unpaid invoice/)
 
   const paid = await settled(
-    shop.payments.checkout('plan:ada:1', { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
+    checkoutInAnyMode(shop.payments, 'plan:ada:1', { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
   )
   expect(describeCheckout(paid).message).toMatch(/nothing new was bought/)
 

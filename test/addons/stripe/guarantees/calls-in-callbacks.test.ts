@@ -10,6 +10,7 @@ import { settled, virtualTime } from '../../../support/world.ts'
 import { PACK, PLAN } from '../checkout/hosted-shop.ts'
 import { chairs, openShop } from '../shop.ts'
 import { DEBIT, ID, saveCard, VISA } from './actions.ts'
+import { checkoutInAnyMode } from '../checkout/any-mode.ts'
 
 vi.setConfig({ testTimeout: 60_000, hookTimeout: 60_000 })
 
@@ -49,7 +50,7 @@ function setUp(kind: 'postgres' | 'memory', name: Name, call: (payments: StripeP
   /** Opens a session, and ends it so that the callback runs. */
   const trigger = async (params: typeof PACK | typeof PLAN = PACK): Promise<void> => {
     const { stripe, payments } = shop
-    await payments.checkout(ID, { stripe: params, customer: 'cus_1' })
+    await checkoutInAnyMode(payments, ID, { stripe: params, customer: 'cus_1' })
     const id = stripe.ledger.sessions[0]?.id ?? ''
     if (name === 'onExpired') {
       const init = { method: 'POST', headers: { authorization: 'Bearer sk_test_1' } }

@@ -12,6 +12,7 @@ import type { Call } from './trace.ts'
 import { postToStripe, readMetadata } from './traffic.ts'
 import { DAY_MS, isOfOrder, ORDER_ID, SCOPE } from './world.ts'
 import type { Answer, World } from './world.ts'
+import { checkoutInAnyMode } from '../checkout/any-mode.ts'
 
 const BASE_URL = 'https://shop.example/billing'
 const THREE_D_SECURE = 'pm_card_threeDSecure2Required'
@@ -240,7 +241,7 @@ export function checkOut(world: World, process: Process): Call {
   }
   const call = world.call(process, 'checkout', `click-${world.trace.calls.length}`, async () => {
     const params = { stripe, customer, account, createdAt, lifetimeMs, intent }
-    const answer = await process.payments.checkout(ORDER_ID, params)
+    const answer = await checkoutInAnyMode(process.payments, ORDER_ID, params)
     if (answer.status !== 'requires-action' || process.isDead) return answer
     const handedOut = 'clientSecret' in answer ? String(answer.clientSecret) : answer.url
     call.subject = world.stripe.session(handedOut).id
