@@ -1,6 +1,6 @@
 /** The entry point of the page. The billing code is in billing.ts, visits.ts and session.ts. */
 import { NotCancelableError } from 'billonce'
-import { retryRejected } from 'billonce/admin'
+import { retryOperation } from 'billonce/admin'
 import { setUpAccountSheet } from './account-sheet.ts'
 import type { Account } from './accounts.ts'
 import { reportAlerts } from './alerts.ts'
@@ -98,7 +98,8 @@ async function sendAgain({ id }: Visit): Promise<void> {
 
   // Without `keepAlert`, a second rejection would count as handled, and the unbilled visit would leave the list.
   // The list also shows the result if this call fails.
-  await retryRejected(billing, { kind: 'usage', subject: METER, operationId: id }, { keepAlert: true }).catch(() => {})
+  const decision = { by: 'the signed-in user', why: 'pressed Send again', keepAlert: true }
+  await retryOperation(billing, { kind: 'usage', subject: METER, operationId: id }, decision).catch(() => {})
 }
 
 function showUserChange(next: Account | undefined): void {

@@ -1,8 +1,8 @@
 /** Event details: entry age, time until key expiry, reasons, and matching start and end events. */
 import type { BillingEvent, StateReason } from 'billonce'
-import { retryRejected } from 'billonce/admin'
 import { loseResponse } from 'billonce/testing'
 import { describe, expect, expectTypeOf, test, vi } from 'vitest'
+import { retryRejected } from '../../src/admin/retry.ts'
 import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { advanceTime, coffee, listAllEntries, settled, setUp, virtualTime } from '../support/world.ts'
 import { runEventScenario } from './event-scenario.ts'

@@ -6,6 +6,7 @@ import type * as Admin from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'
 import { beforeAll, describe, expect, test } from 'vitest'
+import type { retryRejected } from '../../src/admin/retry.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
 import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
@@ -20,7 +21,7 @@ const tokens = { meter: 'tokens', quantity: 900 }
 const op = { operationId: 'op-1' }
 
 describe.runIf(hasReleases())('beside the previous release', () => {
-  let previous: typeof Billonce & typeof Admin
+  let previous: typeof Billonce & typeof Admin & { retryRejected: typeof retryRejected }
 
   beforeAll(async () => {
     previous = await loadRelease(PREVIOUS_RELEASE, 'billonce', 'billonce/admin')

@@ -4,11 +4,10 @@
 import type { BillingClient } from 'billonce'
 import { memoryJournal } from 'billonce'
 import { recordEvidence } from 'billonce/admin'
-import type { EntryView } from 'billonce/admin'
 import { loseResponse } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { getOperationStore, OperationQuery } from '../../src/browser/operation-store.ts'
-import type { ListQuery, OperationState, StoreIdentity } from '../../src/browser/operation-store.ts'
+import type { OperationState, StoreIdentity } from '../../src/browser/operation-store.ts'
 import { createJournalError, interceptJournal } from '../core/delivery/fault-injection.ts'
 import { advanceTime, coffee, flushPending, settled, setUp, virtualTime } from '../support/world.ts'
 
@@ -21,7 +20,6 @@ const nameOf = (operationId: string): StoreIdentity => ({
   subject: undefined,
   subjectField: undefined,
 })
-const openStates = ['pending', 'sending', 'accepted', 'unknown'] as const
 
 /** A minimal `document` whose visibility can be changed. */
 class FakeDocument extends EventTarget {
@@ -48,11 +46,6 @@ function shown(billing: BillingClient, operationId = 'order-1') {
   const states: OperationState[] = []
   const unmount = getOperationStore(billing).mount(operation, () => states.push(operation.state))
   return { operation, states, unmount }
-}
-
-function listed(billing: BillingClient): { list: ListQuery; unmount: () => void } {
-  const list = getOperationStore(billing).getList('all', { states: openStates })
-  return { list, unmount: getOperationStore(billing).mount(list, () => {}) }
 }
 
 const statusOf = (state: OperationState): string | undefined => ('outcome' in state ? state.outcome?.status : undefined)
@@ -238,17 +231,14 @@ describe('operation state', () => {
     })
     const billing = world.anotherClient({ journal })
     const { operation } = shown(billing)
-    const { list } = listed(billing)
 
     await advanceTime(100)
     expect(operation.state).toMatchObject({ phase: 'error', error: { code: 'ERR_JOURNAL_UNAVAILABLE' } })
-    expect(list.state).toMatchObject({ phase: 'error', error: { code: 'ERR_JOURNAL_UNAVAILABLE' }, entries: [] })
 
     isBroken = false
     page.turn('visible')
     await advanceTime(100)
     expect(operation.state).toEqual({ phase: 'idle', isReading: false })
-    expect(list.state).toEqual({ phase: 'known', entries: [] })
   })
 
   test('reports an exception from user code as an Error without a code', async () => {
@@ -305,61 +295,17 @@ describe('operation state', () => {
   })
 })
 
-describe('list of open operations', () => {
-  test('debounces a burst of changes into at most two reads', async () => {
-    const world = setUp()
-    const lists: number[] = []
-    const journal = interceptJournal(world.journal, async (call, run) => {
-      if (call.method === 'list') lists.push(Date.now())
-      return await run()
-    })
-    const billing = world.anotherClient({ journal, fetch: () => new Promise(() => {}) })
-    const { list } = listed(billing)
-
-    await advanceTime(100)
-    expect(list.state).toEqual({ phase: 'known', entries: [] })
-
-    lists.length = 0
-    for (let number = 1; number <= 30; number += 1) {
-      void billing.charge(coffee, { operationId: `order-${number}` })
-      await advanceTime(1)
-    }
-    await advanceTime(1000)
-    expect(list.state.entries.map(({ operationId }) => operationId)).toHaveLength(30)
-    expect(lists.length).toBeLessThanOrEqual(2)
-  })
-
-  test('keeps the same array while nothing changes', async () => {
-    const { billing, anotherClient, journal } = setUp({ fakeApi: { faults: [loseResponse({ attempt: 1 })] } })
-
-    await settled(anotherClient({ retry: { maxAttempts: 1 } }).charge(coffee, order))
-    const { list } = listed(billing)
-    await advanceTime(100)
-    const { entries } = list.state
-    expect(entries.map(({ state }: EntryView) => state)).toEqual(['sending'])
-
-    const listing = vi.spyOn(journal, 'list')
-    await advanceTime(20_000)
-    expect(listing.mock.calls.length).toBeGreaterThan(5)
-    expect(list.state.entries).toBe(entries)
-  })
-})
-
 describe('after unmounting', () => {
   test('does not read the journal on client events', async () => {
-    const { billing, journal } = setUp()
+    const { billing } = setUp()
     const { unmount } = shown(billing)
-    const { unmount: unlist } = listed(billing)
 
     await advanceTime(100)
     unmount()
-    unlist()
     const find = vi.spyOn(billing, 'find')
-    const entries = vi.spyOn(journal, 'list')
     await settled(billing.charge(coffee, order))
     await advanceTime(10_000)
     expect(find).not.toHaveBeenCalled()
-    expect(entries).not.toHaveBeenCalled()
   })
 
   test('removes all client and page listeners', async () => {

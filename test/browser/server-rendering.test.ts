@@ -2,7 +2,7 @@
 import { createBillingClient } from 'billonce'
 import type { BillingClient } from 'billonce'
 import { createOperationStore } from 'billonce/browser'
-import { useOpenOperations, useOperation, usePayment } from 'billonce/react'
+import { useOperation, usePayment } from 'billonce/react'
 import { createElement, StrictMode } from 'react'
 import { renderToString } from 'react-dom/server'
 import { expect, test, vi } from 'vitest'
@@ -12,7 +12,7 @@ import { setUp } from '../support/world.ts'
 function Hooks({ billing }: { readonly billing: BillingClient }): string {
   const { state } = useOperation(billing, 'charge', { operationId: 'order-991' })
   const { status, canPay } = usePayment({ url: '/billing', order: 'order-991' })
-  return [state.phase, useOpenOperations(billing).phase, status, canPay].join()
+  return [state.phase, status, canPay].join()
 }
 
 const page = (billing: BillingClient) => createElement(StrictMode, null, createElement(Hooks, { billing }))
@@ -46,7 +46,7 @@ test('server rendering does not read the journal, subscribe, set timers or send 
   expect(touched).toEqual([])
   expect(world.fakeApi.ledger.requests).toHaveLength(requests)
   // The order is paid, but server rendering does not read the journal.
-  expect(html).toBe('idle,reading,checking,false')
+  expect(html).toBe('idle,checking,false')
 })
 
 test('renders on the server with a client that has no journal', () => {

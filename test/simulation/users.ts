@@ -3,10 +3,11 @@
  * with what really happened.
  */
 import type { BillingError, Outcome, Queued } from 'billonce'
-import { journalHealth, listEntries, prune, reconcile, recordEvidence, retryRejected } from 'billonce/admin'
+import { journalHealth, listEntries, prune, reconcile, recordEvidence } from 'billonce/admin'
 import { CountFailedError, meter } from 'billonce/meter'
 import type { Meter } from 'billonce/meter'
 import { enqueueIn } from 'billonce/postgres'
+import { retryRejected } from '../../src/admin/retry.ts'
 import { isDeliverable } from '../../src/core/model/entry/entry.ts'
 import { Transaction } from './journal.ts'
 import { buildReceipt } from './network.ts'

@@ -64,10 +64,6 @@ export class FakeMollie extends FakeProvider {
     })
   }
 
-  override isSession({ body }: FakePayment): boolean {
-    return body.cardToken === undefined
-  }
-
   protected hasOrderId({ body }: FakePayment, orderId: string): boolean {
     return body.metadata?.order_id === orderId
   }

@@ -55,10 +55,6 @@ export class FakeRazorpay extends FakeProvider {
     return postJson(url, body)
   }
 
-  override isSession(): boolean {
-    return true
-  }
-
   protected hasOrderId({ body }: FakePayment, orderId: string): boolean {
     return body.notes?.order_id === orderId
   }

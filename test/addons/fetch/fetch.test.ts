@@ -1,12 +1,13 @@
 /** `journaledFetch`, with Stripe's SDK against the fake Stripe server, and with a custom provider. */
 import { type BillingEvent, memoryJournal } from 'billonce'
-import { prune, recordEvidence, retryRejected } from 'billonce/admin'
+import { prune, recordEvidence } from 'billonce/admin'
 import { chargebeeApi, journaledFetch, stripeApi, type JournaledFetchOptions, type SdkApi } from 'billonce/fetch'
 import { delay, type Fault, interceptionPage, loseRequest, loseResponse, savedFailure, status } from 'billonce/testing'
 import { startServer } from 'billonce/testing/server'
 import { createStripe } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { afterEach, expect, test, vi } from 'vitest'
+import { retryRejected } from '../../../src/admin/retry.ts'
 import { DISABLED_DEPLOYMENT } from '../../support/host-error.ts'
 
 const key = 'order 991'

@@ -1,7 +1,6 @@
 /** `stripeUsage()` sends the same requests as the Stripe SDK, and the fake Stripe counts each event once. */
 import { createBillingClient, memoryJournal } from 'billonce'
 import type { BillingClient, BillingClientOptions, UsageParams } from 'billonce'
-import { retryRejected } from 'billonce/admin'
 import { meter } from 'billonce/meter'
 import { stripeUsage } from 'billonce/stripe'
 import { loseResponse, savedFailure, slowConflict, status, wrongReceipt } from 'billonce/testing'
@@ -10,6 +9,7 @@ import { createStripe } from 'billonce/testing/stripe'
 import type { Stripe as StandIn } from 'billonce/testing/stripe'
 import Stripe from 'stripe'
 import { describe, expect, test } from 'vitest'
+import { retryRejected } from '../../../src/admin/retry.ts'
 import { advanceTime, settled, virtualTime } from '../../support/world.ts'
 
 virtualTime()

@@ -1,10 +1,11 @@
 /** One operation keeps one key and one body, whatever the caller does with IDs, options and parameters. */
 import { defineWrite, InvalidInputError, memoryJournal, OperationConflictError } from 'billonce'
-import { recordEvidence, retryRejected } from 'billonce/admin'
+import { recordEvidence } from 'billonce/admin'
 import type { ChargeParams, WriteOptions } from 'billonce'
 import type { JournalStore } from 'billonce/extend'
 import { loseResponse, status } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
+import { retryRejected } from '../../../src/admin/retry.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
 import {
   advanceTime,

@@ -1,9 +1,9 @@
 /** A charge that may have taken effect, or is about to, must never be reported as failed. */
 import { memoryJournal } from 'billonce'
 import type { BillingClient, Credentials, Outcome } from 'billonce'
-import { retryRejected } from 'billonce/admin'
 import { createFakeApi, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
+import { retryRejected } from '../../../src/admin/retry.ts'
 import {
   createJournalError,
   expectIdenticalRequests,

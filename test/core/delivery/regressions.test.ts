@@ -1,9 +1,10 @@
 /** Regression tests for short sequences of faults, of the kind that test/simulation finds. */
 import { memoryJournal, standard } from 'billonce'
 import type { Outcome } from 'billonce'
-import { reconcile, retryRejected } from 'billonce/admin'
+import { reconcile } from 'billonce/admin'
 import { delay, loseResponse, status } from 'billonce/testing'
 import { describe, expect, test, vi } from 'vitest'
+import { retryRejected } from '../../../src/admin/retry.ts'
 import { createJournalError, expectIdenticalRequests, interceptJournal } from './fault-injection.ts'
 import type { Method } from './fault-injection.ts'
 import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'

@@ -1,10 +1,11 @@
 /** A row that was edited by hand is never sent, makes calls fail with a typed error, and causes no busy loop. */
-import { recordEvidence, retryRejected } from 'billonce/admin'
+import { recordEvidence } from 'billonce/admin'
 import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { expect, onTestFinished, test } from 'vitest'
+import { retryRejected } from '../../../src/admin/retry.ts'
 import { sqliteJournal } from '../../../src/journals/sqlite/journal.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { removeTree } from '../../support/files.ts'
