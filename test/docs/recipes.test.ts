@@ -15,7 +15,7 @@ const RUN_BY = {
   'changed-base-url': 'docs/troubleshooting',
   'checkout-mongoose': 'docs/checkout-mongoose',
   'checkout-provider': 'docs/card-providers',
-  'checkout-with-client': 'docs/readme-checkout',
+  'checkout-with-client': 'docs/checkout-browser',
   'cloudflare-worker': 'docs/serverless',
   'compare-payments': 'docs/compare-payments',
   'copy-entries': 'docs/copy-journals',
