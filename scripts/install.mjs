@@ -4,8 +4,8 @@
 // user who installs billonce from git, and the tools would make it several times slower.
 //
 // With the argument `runtime`, it installs only the production dependencies, and with `root` all but the tools.
-import { spawnSync } from 'node:child_process'
-import { existsSync, readFileSync } from 'node:fs'
+import { execSync, spawnSync } from 'node:child_process'
+import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 
 const SELECTIONS = {
   runtime: '--omit=dev',
@@ -17,6 +17,11 @@ const [mode = 'all'] = process.argv.slice(2)
 const isRuntimeOnly = mode === 'runtime'
 // npm writes this file last, so it is missing after an interrupted install.
 const hiddenLockfile = 'node_modules/.package-lock.json'
+// npm prefers this file to package-lock.json (https://docs.npmjs.com/cli/v11/configuring-npm/npm-shrinkwrap-json).
+const lockfileWithUrls = 'npm-shrinkwrap.json'
+
+// A killed install may have left it.
+rmSync(lockfileWithUrls, { force: true })
 
 if (!isInstalled()) {
   // `npm ci` starts from nothing, which takes minutes. After a pull, only the changed packages have to be installed.
@@ -25,8 +30,28 @@ if (!isInstalled()) {
   // Some tools ask for a newer Node than billonce does, and npm warns of each (EBADENGINE) even if it omits them.
   const command = `npm ${isUpdate ? 'install --no-save' : 'ci'} --ignore-scripts --loglevel=error ${SELECTIONS[mode]}`
   console.error(`Installing the locked packages: ${command}`)
+  // Ctrl-C stops npm. This process has to go on, and remove the file.
+  process.on('SIGINT', () => {})
+  if (mode === 'all' && !isUpdate) writeLockfileWithUrls()
   // npm's output goes to stderr, because the stdout of the calling script may be parsed.
   process.exitCode = spawnSync(command, { shell: true, stdio: ['ignore', 2, 2] }).status ?? 1
+  rmSync(lockfileWithUrls, { force: true })
+}
+
+/**
+ * Our lockfile names no registry, so npm would download every package's metadata only to learn its tarball's URL. That
+ * doubles the time of the install. The checksums are still those of package-lock.json.
+ */
+function writeLockfileWithUrls() {
+  const registry = execSync('npm config get registry', { encoding: 'utf8' }).trim().replace(/\/$/, '')
+  const lockfile = JSON.parse(readFileSync('package-lock.json', 'utf8'))
+
+  for (const [path, locked] of Object.entries(lockfile.packages)) {
+    const name = locked.name ?? path.split('node_modules/').at(-1)
+    if (locked.integrity) locked.resolved ??= `${registry}/${name}/-/${name.split('/').at(-1)}-${locked.version}.tgz`
+  }
+
+  writeFileSync(lockfileWithUrls, JSON.stringify(lockfile))
 }
 
 function isInstalled() {

@@ -1,6 +1,7 @@
 /** The tables of the worker guide and the checkout guide, on PGlite, which also works in virtual time. */
-import { PGlite } from '@electric-sql/pglite'
-import { afterAll, beforeAll, beforeEach } from 'vitest'
+import type { PGlite } from '@electric-sql/pglite'
+import { beforeAll, beforeEach } from 'vitest'
+import { getEmptyPglite } from '../support/pglite.ts'
 import { blocksOf, readFile } from './markdown.ts'
 
 const PAGES = ['docs/guides/worker/backend.md', 'docs/guides/checkout/browser-checkout.md']
@@ -9,7 +10,7 @@ const PAGES = ['docs/guides/worker/backend.md', 'docs/guides/checkout/browser-ch
 export function useInvoices() {
   let pglite: PGlite
   beforeAll(async () => {
-    pglite = new PGlite()
+    pglite = await getEmptyPglite()
     for (const { code } of blocksOf(PAGES.map(readFile).join('\n'), 'sql')) await pglite.exec(code)
   }, 120_000)
   beforeEach(async () => {
@@ -17,7 +18,6 @@ export function useInvoices() {
       INSERT INTO invoices (id, amount, currency, payment_method) VALUES ('order-991', 5000, 'usd', 'pm_1');
       INSERT INTO orders VALUES ('order-991', 5000, 'usd')`)
   })
-  afterAll(() => pglite.close())
 
   /** Like the method of `pg`. */
   async function query(sql: string, values?: unknown[]) {

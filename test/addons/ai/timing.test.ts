@@ -1,20 +1,17 @@
 /** Silent calls, waiting calls and outages of the ledger, in virtual time. PGlite's clock follows the faked `Date`. */
 // @module-tag full
-import { PGlite } from '@electric-sql/pglite'
 import { generateText, streamText } from 'ai'
 import { JournalUnavailableError } from 'billonce'
 import { createCredits } from 'billonce/credits'
 import { pglitePool } from 'billonce/testing'
-import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest'
+import { afterEach, describe, expect, test, vi } from 'vitest'
 import { expectHeld } from '../credits/set-up.ts'
+import { getEmptyPglite } from '../../support/pglite.ts'
 import { ANSWER, finish, generating, prompt, streaming, text } from './models.ts'
 import { openAccount, readAll } from './set-up.ts'
 
-const pglite = new PGlite()
-const pool = pglitePool(pglite)
-beforeAll(() => pglite.waitReady, 60_000)
+const pool = pglitePool(await getEmptyPglite())
 afterEach(() => void vi.useRealTimers())
-afterAll(() => pglite.close())
 
 const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms))
 
