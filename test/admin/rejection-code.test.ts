@@ -101,7 +101,7 @@ describe('in virtual time', () => {
 
 const client = { retry: { baseDelayMs: 0 } }
 
-test('billonce show prints the code', async () => {
+test('billonce show prints the code', { tags: 'full' }, async () => {
   const folder = temporaryFolder()
   onTestFinished(() => folder.remove())
   const path = folder.file('journal.sqlite')

@@ -62,60 +62,64 @@ test('a backup taken during writes is complete, private, and locked against olde
   db.close()
 })
 
-test('a restored backup sends nothing until it is confirmed, and then only open entries', async () => {
-  const fakeApi = createFakeApi()
-  const server = await startServer(fakeApi)
-  onTestFinished(() => server.close())
-  const options = { baseUrl: server.url, scope: SCOPE }
-  const loggedOut = createBillingClient({
-    ...options,
-    journal,
-    credentials: () => Promise.reject(new Error('logged out')),
-  })
-  await loggedOut.charge(chairs, order)
-  await loggedOut.close()
-  const before = createBillingClient({ ...options, journal })
-  const counter = meter(before, 'exports', { flushEveryMs: 600_000 })
-  await counter.add(3)
-  await billonce(['backup', copy, '-j', path])
-  await counter.add(2)
-  await counter.flush()
-  await expect.poll(() => fakeApi.ledger.effects, { timeout: 60_000 }).toHaveLength(1)
-  await before.close()
+test(
+  'a restored backup sends nothing until it is confirmed, and then only open entries',
+  { tags: 'full' },
+  async () => {
+    const fakeApi = createFakeApi()
+    const server = await startServer(fakeApi)
+    onTestFinished(() => server.close())
+    const options = { baseUrl: server.url, scope: SCOPE }
+    const loggedOut = createBillingClient({
+      ...options,
+      journal,
+      credentials: () => Promise.reject(new Error('logged out')),
+    })
+    await loggedOut.charge(chairs, order)
+    await loggedOut.close()
+    const before = createBillingClient({ ...options, journal })
+    const counter = meter(before, 'exports', { flushEveryMs: 600_000 })
+    await counter.add(3)
+    await billonce(['backup', copy, '-j', path])
+    await counter.add(2)
+    await counter.flush()
+    await expect.poll(() => fakeApi.ledger.effects, { timeout: 60_000 }).toHaveLength(1)
+    await before.close()
 
-  const after = createBillingClient({ ...options, journal: restored })
-  await expect(after.resume()).rejects.toMatchObject(refusal)
-  await expect(after.charge(chairs, order)).rejects.toMatchObject(refusal)
-  await expect(meter(after, 'exports').add()).rejects.toMatchObject({ ...refusal, counted: 'no' })
-  for (const command of [['resume'], ['retry', order.operationId]]) {
-    expect(
-      await billonce([...command, '-j', copy, '--base-url', server.url, '--header', 'authorization: Bearer 1']),
-    ).toMatchObject({ code: 3, stderr: refusal.message })
-  }
-  const listed = await billonce(['confirm-backup', '-j', copy, '--json'])
-  const open = jsonLines(listed.stdout)
-  expect(listed.code).toBe(1)
-  expect(open.map((row) => row['kind'])).toEqual(['charge', 'usage'])
-  const found = ['--applied', '--receipt', '{"id":"use_1"}', '--by', 'Ada', '--why', 'in the dashboard']
-  expect(await billonce(['evidence', String(open[1]?.['key']), ...found, '-j', copy])).toMatchObject({ code: 0 })
-  await expect(after.resume()).rejects.toMatchObject(refusal)
-  expect(fakeApi.ledger.requests).toHaveLength(1)
+    const after = createBillingClient({ ...options, journal: restored })
+    await expect(after.resume()).rejects.toMatchObject(refusal)
+    await expect(after.charge(chairs, order)).rejects.toMatchObject(refusal)
+    await expect(meter(after, 'exports').add()).rejects.toMatchObject({ ...refusal, counted: 'no' })
+    for (const command of [['resume'], ['retry', order.operationId]]) {
+      expect(
+        await billonce([...command, '-j', copy, '--base-url', server.url, '--header', 'authorization: Bearer 1']),
+      ).toMatchObject({ code: 3, stderr: refusal.message })
+    }
+    const listed = await billonce(['confirm-backup', '-j', copy, '--json'])
+    const open = jsonLines(listed.stdout)
+    expect(listed.code).toBe(1)
+    expect(open.map((row) => row['kind'])).toEqual(['charge', 'usage'])
+    const found = ['--applied', '--receipt', '{"id":"use_1"}', '--by', 'Ada', '--why', 'in the dashboard']
+    expect(await billonce(['evidence', String(open[1]?.['key']), ...found, '-j', copy])).toMatchObject({ code: 0 })
+    await expect(after.resume()).rejects.toMatchObject(refusal)
+    expect(fakeApi.ledger.requests).toHaveLength(1)
 
-  const confirmedAtMs = Date.now()
-  for (const changed of [true, false]) {
-    expect(jsonLines((await billonce(['confirm-backup', '--checked', '-j', copy, '--json'])).stdout)).toEqual([
-      { changed },
-    ])
-  }
-  expect(await restored.knowsSinceMs('usage')).toBeGreaterThanOrEqual(confirmedAtMs)
-  await after.resume()
-  await after.close()
-  expect(await restored.countOpen()).toEqual([])
-  expect(fakeApi.ledger.requests).toHaveLength(2)
-  expect(fakeApi.ledger.effects).toHaveLength(2)
-})
+    const confirmedAtMs = Date.now()
+    for (const changed of [true, false]) {
+      expect(jsonLines((await billonce(['confirm-backup', '--checked', '-j', copy, '--json'])).stdout)).toEqual([
+        { changed },
+      ])
+    }
+    expect(await restored.knowsSinceMs('usage')).toBeGreaterThanOrEqual(confirmedAtMs)
+    await after.resume()
+    await after.close()
+    expect(await restored.countOpen()).toEqual([])
+    expect(fakeApi.ledger.requests).toHaveLength(2)
+    expect(fakeApi.ledger.effects).toHaveLength(2)
+  },
+)
 
-test('an order in a restored backup reaches Stripe only after confirm-backup', async () => {
+test('an order in a restored backup reaches Stripe only after confirm-backup', { tags: 'full' }, async () => {
   const shop = openShop({ journal })
   await shop.newPage().charge({ ...chairs, paymentMethod: shop.stripe.token('pm_card_chargeDeclined') }, order)
   await billonce(['backup', copy, '-j', path])
@@ -160,7 +164,7 @@ test(
   },
 )
 
-test.runIf(canMountDisk())('backup reports a full disk and removes the partial copy', async () => {
+test.runIf(canMountDisk())('backup reports a full disk and removes the partial copy', { tags: 'full' }, async () => {
   await Promise.all(
     Array.from({ length: 200 }, (_, index) => journal.insert(sampleEntry({ operationId: `order-${index}` }), [])),
   )

@@ -191,19 +191,21 @@ test.each(
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
 })
 
-test.each([
-  ['$1\n\n$2,450', 'Line 3 of stdin has more than a key'],
-  ['Outage\nreference;amount\n$1;450', 'Line 3 of stdin has more than a key'],
-  ['$1;450\nkey;amount\n$2;450', 'Line 1 of stdin has more than a key'],
-  ['unknown  $1\nSTATE  KIND  KEY\nunknown  $2', 'Line 1 of stdin has more than a key'],
-  ['Outage,keys\nkey,note\n$1,job-3', 'Line 2 of stdin is a second header'],
-  ['Outage\nkey,note\n$1,"a\nb"\n\n$2', "Line 6 of stdin does not have the header's 2 columns"],
-  ['note,key\na,$1\nb,job-3,$2', "Line 3 of stdin does not have the header's 2 columns"],
-  ['key,note\n$1,"open\n$2,ok', 'Line 2 of stdin opens a quote'],
-  ['note,key\na,$1\ntotal,', 'Line 3 of stdin has no key'],
-  ['STATE  KIND  KEY\nunknown  usage  $1\n50 of 60 entries.', 'Line 3 of stdin is not a row'],
-  ['[\n"$1",\n"$2"\n]', 'Line 1 of stdin starts a JSON array'],
-])('names the malformed line of %j before it records anything', async (input, cause) => {
+test.each(
+  casesOfRun([
+    ['$1\n\n$2,450', 'Line 3 of stdin has more than a key'],
+    ['Outage\nreference;amount\n$1;450', 'Line 3 of stdin has more than a key'],
+    ['$1;450\nkey;amount\n$2;450', 'Line 1 of stdin has more than a key'],
+    ['unknown  $1\nSTATE  KIND  KEY\nunknown  $2', 'Line 1 of stdin has more than a key'],
+    ['Outage,keys\nkey,note\n$1,job-3', 'Line 2 of stdin is a second header'],
+    ['Outage\nkey,note\n$1,"a\nb"\n\n$2', "Line 6 of stdin does not have the header's 2 columns"],
+    ['note,key\na,$1\nb,job-3,$2', "Line 3 of stdin does not have the header's 2 columns"],
+    ['key,note\n$1,"open\n$2,ok', 'Line 2 of stdin opens a quote'],
+    ['note,key\na,$1\ntotal,', 'Line 3 of stdin has no key'],
+    ['STATE  KIND  KEY\nunknown  usage  $1\n50 of 60 entries.', 'Line 3 of stdin is not a row'],
+    ['[\n"$1",\n"$2"\n]', 'Line 1 of stdin starts a JSON array'],
+  ]),
+)('names the malformed line of %j before it records anything', async (input, cause) => {
   const { code, stderr } = await run(['evidence', '-', ...notApplied], withKeys(input))
   expect(code).toBe(2)
   expect(stderr).toContain(cause)
@@ -245,7 +247,7 @@ test('reads a quoted cell that spans two parts of a long CSV', async () => {
   expect(await listStates()).toEqual(UNCHANGED.with(0, 'rejected'))
 })
 
-test('reads the rows after a quoted cell that spans the second and third part of a CSV', async () => {
+test('reads the rows after a quoted cell that spans the second and third part of a CSV', { tags: 'full' }, async () => {
   const input = `key,note\n${',\n'.repeat(19_999)}job-1,"one\ntwo"\njob-2,\n${',\n'.repeat(10_000)}job-3,\n`
   await run(['evidence', '-', ...notApplied], input)
   expect(await listStates()).toEqual(['rejected', 'rejected', 'rejected', 'succeeded'])
@@ -254,7 +256,7 @@ test('reads the rows after a quoted cell that spans the second and third part of
 test.each([
   ['short lines', 'job-1\n', 'order-100000000000000000000\n'],
   ['CSV', 'key,a,b,c,d\n', 'order-100000000000,€,1,22,33\n'],
-])('parses 32 MiB of %s in a heap of 256 MB', { tags: 'full' }, (_, header, line) => {
+])('parses 32 MiB of %s in a heap of 256 MB', { tags: 'long' }, (_, header, line) => {
   const count = Math.min(Math.floor((32 * 2 ** 20 - 100) / Buffer.byteLength(line)), 1_099_990)
   const args = ['--max-old-space-size=256', ...fromSource, 'evidence', '-', ...applied]
   const input = header + line.repeat(count)

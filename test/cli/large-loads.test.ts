@@ -21,7 +21,7 @@ test.each<[Load['step'], Load['given']]>([
   ['reconcile', 'unknown'],
   ['look-ups of resume()', 'unknown'],
   ['prune', 'succeeded'],
-])('%s covers 108 MB of writes with a heap of 96 MB', async (step, given) => {
+])('%s covers 108 MB of writes with a heap of 96 MB', { tags: 'long' }, async (step, given) => {
   await runner.run({ step, given, count: 270, bodyBytes: 400_000 })
 })
 

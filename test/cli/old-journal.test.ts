@@ -44,15 +44,19 @@ test.each([
   ['reconcile', 0],
   ['retry usage:job-rejected --by Ada --why repaired', 1],
   ['retry --all rejected --include-seen --by Ada --why repaired', 1],
-])('%s skips the billed events if the config module names the scope and URL', async (command, sent) => {
-  const { config, ledger, list } = await setUpOldJournal()
+])(
+  '%s skips the billed events if the config module names the scope and URL',
+  { tags: 'full' },
+  async (command, sent) => {
+    const { config, ledger, list } = await setUpOldJournal()
 
-  const { code } = await billonce([...command.split(' '), '--config', config])
+    const { code } = await billonce([...command.split(' '), '--config', config])
 
-  expect(code).toBe(0)
-  expect(ledger.effects).toHaveLength(BILLED + sent)
-  expect(list.mock.calls.length).toBeLessThan(BILLED)
-})
+    expect(code).toBe(0)
+    expect(ledger.effects).toHaveLength(BILLED + sent)
+    expect(list.mock.calls.length).toBeLessThan(BILLED)
+  },
+)
 
 test('retry does not assume that a --header is for the endpoint of the config module', async () => {
   const { config, ledger, options } = await setUpOldJournal()

@@ -46,7 +46,7 @@ test('credentials without a scope need --scope, even if only one of two scopes h
   expect(fakeApi.ledger.effects).toMatchObject([{ account: 'ada' }, { account: 'bob' }])
 })
 
-test('resume waits for a rate limit that the previous scope has used up', async () => {
+test('resume waits for a rate limit that the previous scope has used up', { tags: 'full' }, async () => {
   const fakeApi = createFakeApi({ faults: [status(429, { request: 2 })] })
   const { server, path, journal } = await serveWithJournal(fakeApi)
   for (const scope of ['ada', 'bob']) {

@@ -7,46 +7,50 @@ import { billonce, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
 
-test('`show`, `resume` and `retry` explain that only the application sends SDK requests', async () => {
-  const folder = temporaryFolder()
-  onTestFinished(() => folder.remove())
-  const path = folder.file('journal.sqlite')
-  const journal = sqliteJournal({ path })
-  const credentials = { authorization: 'Bearer sk_test_1' }
+test(
+  '`show`, `resume` and `retry` explain that only the application sends SDK requests',
+  { tags: 'full' },
+  async () => {
+    const folder = temporaryFolder()
+    onTestFinished(() => folder.remove())
+    const path = folder.file('journal.sqlite')
+    const journal = sqliteJournal({ path })
+    const credentials = { authorization: 'Bearer sk_test_1' }
 
-  for (const status of [402, 429, 502]) {
-    const provider = (): Promise<Response> =>
-      Promise.resolve(Response.json({ error: { type: 'api_error' } }, { status }))
-    const { fetch, billing } = journaledFetch({
-      api: stripeApi(),
-      scope: 'shop',
-      credentials,
-      storedKeys: true,
-      journal,
-      fetch: provider,
-      retry: { maxAttempts: 1 },
-    })
-    const headers = {
-      ...credentials,
-      'idempotency-key': `refund-${status}`,
-      'content-type': 'application/x-www-form-urlencoded',
+    for (const status of [402, 429, 502]) {
+      const provider = (): Promise<Response> =>
+        Promise.resolve(Response.json({ error: { type: 'api_error' } }, { status }))
+      const { fetch, billing } = journaledFetch({
+        api: stripeApi(),
+        scope: 'shop',
+        credentials,
+        storedKeys: true,
+        journal,
+        fetch: provider,
+        retry: { maxAttempts: 1 },
+      })
+      const headers = {
+        ...credentials,
+        'idempotency-key': `refund-${status}`,
+        'content-type': 'application/x-www-form-urlencoded',
+      }
+      await fetch('https://api.stripe.com/v1/refunds', { method: 'POST', headers, body: 'amount=500' })
+      await billing.close()
     }
-    await fetch('https://api.stripe.com/v1/refunds', { method: 'POST', headers, body: 'amount=500' })
-    await billing.close()
-  }
-  await journal.close()
-  const said = async (...args: string[]): Promise<string> => {
-    const { code, stdout, stderr } = await billonce([...args, '--journal', path])
-    return `${code}: ${stdout}${stderr}`.replaceAll(/\s+/g, ' ')
-  }
-  for (const status of [402, 429, 502]) {
-    const shown = await said('show', `refund-${status}`)
-    expect(shown).toMatch(/^0: .*SDK/)
-    expect(shown).not.toMatch(/A caller canceled|before it was sent|billonce (?:retry|resume)/)
-  }
-  expect(await said('resume')).toMatch(/^1: .*Skipped: 1 entry.*Only your application sends/)
-  expect(await said('retry', 'refund-402')).toMatch(/^5: .*Only your application sends/)
-})
+    await journal.close()
+    const said = async (...args: string[]): Promise<string> => {
+      const { code, stdout, stderr } = await billonce([...args, '--journal', path])
+      return `${code}: ${stdout}${stderr}`.replaceAll(/\s+/g, ' ')
+    }
+    for (const status of [402, 429, 502]) {
+      const shown = await said('show', `refund-${status}`)
+      expect(shown).toMatch(/^0: .*SDK/)
+      expect(shown).not.toMatch(/A caller canceled|before it was sent|billonce (?:retry|resume)/)
+    }
+    expect(await said('resume')).toMatch(/^1: .*Skipped: 1 entry.*Only your application sends/)
+    expect(await said('retry', 'refund-402')).toMatch(/^5: .*Only your application sends/)
+  },
+)
 
 test.for([
   ['a decline', 'Refused', 'rejected', {}],

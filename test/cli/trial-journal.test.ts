@@ -5,6 +5,7 @@ import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createFakeApi } from 'billonce/testing'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { removeTree } from '../support/files.ts'
+import { casesOfRun } from '../support/length.ts'
 import { coffee } from '../support/world.ts'
 import { billonce, temporaryFolder } from './cli.ts'
 import type { Folder } from './cli.ts'
@@ -33,7 +34,7 @@ function writeConfig(source: string): string {
   return folder.file('config.cjs')
 }
 
-test.each(['alerts', 'resume', 'reconcile', 'prune', 'export', 'backup', 'stats --exit-code'])(
+test.each(casesOfRun(['alerts', 'resume', 'reconcile', 'prune', 'export', 'backup', 'stats --exit-code']))(
   '%s exits with 3, unless the file is named',
   async (command) => {
     const toArgs = (backup: string): string[] => {
@@ -59,7 +60,7 @@ test.each(['list', 'stats'])('%s shows the entries, with a warning', async (comm
   })
 })
 
-test('alerts exits with 3 if the config module falls back to the default file', async () => {
+test('alerts exits with 3 if the config module falls back to the default file', { tags: 'full' }, async () => {
   vi.stubGlobal('journalOfConfig', sqliteJournal({ path: process.env['BILLONCE_JOURNAL'] }))
   const config = writeConfig('exports.journal = globalThis.journalOfConfig')
 

@@ -49,7 +49,7 @@ describe('the `evidence` command', () => {
     })
   })
 
-  test('a manual decision resolves a contradiction', async () => {
+  test('a manual decision resolves a contradiction', { tags: 'full' }, async () => {
     const { code, stdout } = await run(
       ['evidence', 'charge:order-twice', '--applied', '--receipt-file', '-', ...decision, '--json'],
       '{"id":"ch_other"}',
@@ -67,29 +67,33 @@ describe('the `evidence` command', () => {
     expect({ code, stdout }).toMatchObject({ code: 1, stdout: expect.stringContaining('contradicted') as string })
   })
 
-  test('rejects a mismatching receipt and a premature --not-applied, and changes nothing', async () => {
-    const wrong = '{"id":"ch_1","amount":1,"currency":"eur"}'
+  test(
+    'rejects a mismatching receipt and a premature --not-applied, and changes nothing',
+    { tags: 'full' },
+    async () => {
+      const wrong = '{"id":"ch_1","amount":1,"currency":"eur"}'
 
-    const other = await run(['evidence', 'charge:order-recorded', '--applied', '--receipt', wrong, ...decision])
-    expect(other.code).toBe(5)
-    expect(other.stderr).toContain('does not match the request')
+      const other = await run(['evidence', 'charge:order-recorded', '--applied', '--receipt', wrong, ...decision])
+      expect(other.code).toBe(5)
+      expect(other.stderr).toContain('does not match the request')
 
-    const listed = await run(
-      ['evidence', '-', '--applied', ...decision],
-      `{"key":"charge:order-recorded","receipt":${wrong}}`,
-    )
-    expect(listed.stderr).toContain('does not match the request in amount')
+      const listed = await run(
+        ['evidence', '-', '--applied', ...decision],
+        `{"key":"charge:order-recorded","receipt":${wrong}}`,
+      )
+      expect(listed.stderr).toContain('does not match the request in amount')
 
-    const early = await run(['evidence', 'charge:order-gateway', '--not-applied', ...decision, '--json'])
-    expect(early.code).toBe(5)
-    expect(JSON.parse(early.stderr)).toMatchObject({
-      error: { code: 'ERR_EVIDENCE_REFUSED', reason: 'too-soon', retryAfterMs: expect.any(Number) as number },
-    })
+      const early = await run(['evidence', 'charge:order-gateway', '--not-applied', ...decision, '--json'])
+      expect(early.code).toBe(5)
+      expect(JSON.parse(early.stderr)).toMatchObject({
+        error: { code: 'ERR_EVIDENCE_REFUSED', reason: 'too-soon', retryAfterMs: expect.any(Number) as number },
+      })
 
-    const pending = await run(['evidence', 'charge:order-waiting', '--not-applied', ...decision])
-    expect(pending.code).toBe(5)
-    expect(await stateOf('charge:order-recorded')).toMatchObject({ state: 'unknown', evidence: [] })
-  })
+      const pending = await run(['evidence', 'charge:order-waiting', '--not-applied', ...decision])
+      expect(pending.code).toBe(5)
+      expect(await stateOf('charge:order-recorded')).toMatchObject({ state: 'unknown', evidence: [] })
+    },
+  )
 
   test('a single look-up that finds nothing does not settle the entry', async () => {
     const { code, stdout } = await run(['evidence', 'charge:order-gateway', '--look-up', '--not-found'])
@@ -145,7 +149,7 @@ describe('cancel', () => {
 })
 
 describe('prune', () => {
-  test('--dry-run reports the same counts as a real prune, and deletes nothing', async () => {
+  test('--dry-run reports the same counts as a real prune, and deletes nothing', { tags: 'full' }, async () => {
     const args = ['prune', '--final-days', '0', '--usage-days', '0', '--json']
 
     const dry = jsonLines((await run([...args, '--dry-run'])).stdout)[0]

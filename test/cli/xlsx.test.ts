@@ -8,6 +8,7 @@ import { readSheet } from 'read-excel-file/node'
 import { expect, onTestFinished, test } from 'vitest'
 import { writeWorkbook } from '../../src/cli/output/xlsx.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { casesOfRun } from '../support/length.ts'
 import { BASE_URL, billonce, makeJournal, SCOPE, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
@@ -27,37 +28,41 @@ function setUpFolder() {
   return { path: folder.file('journal.sqlite'), file: folder.file('out.xlsx') }
 }
 
-test.for(Object.entries(READERS))('%s reads IDs as unchanged strings and amounts as numbers', async ([, read]) => {
-  const ids = [
-    'Müller & <Söhne>',
-    '=HYPERLINK("http://x")',
-    '-NxPushId1',
-    '1234567890123456789',
-    '00123',
-    '1-2',
-    ' a;b,"c" ',
-    '<![CDATA[7]]>',
-  ]
-  const quantities = ['3.5', '0.3333333333333333', '90071992547409930.5']
-  const { path, file } = setUpFolder()
-  const journal = sqliteJournal({ path })
-  const fetch = async (): Promise<Response> => Response.json({ id: '007' })
-  const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch })
-  for (const operationId of ids) await billing.charge({ amount: 450, currency: 'eur' }, { operationId })
-  for (const quantity of quantities) await billing.recordUsage({ meter: 'calls', quantity }, { operationId: quantity })
-  await billing.close()
-  await journal.close()
+test.for(casesOfRun(Object.entries(READERS)))(
+  '%s reads IDs as unchanged strings and amounts as numbers',
+  async ([, read]) => {
+    const ids = [
+      'Müller & <Söhne>',
+      '=HYPERLINK("http://x")',
+      '-NxPushId1',
+      '1234567890123456789',
+      '00123',
+      '1-2',
+      ' a;b,"c" ',
+      '<![CDATA[7]]>',
+    ]
+    const quantities = ['3.5', '0.3333333333333333', '90071992547409930.5']
+    const { path, file } = setUpFolder()
+    const journal = sqliteJournal({ path })
+    const fetch = async (): Promise<Response> => Response.json({ id: '007' })
+    const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch })
+    for (const operationId of ids) await billing.charge({ amount: 450, currency: 'eur' }, { operationId })
+    for (const quantity of quantities)
+      await billing.recordUsage({ meter: 'calls', quantity }, { operationId: quantity })
+    await billing.close()
+    await journal.close()
 
-  const { code } = await billonce(['export', '--journal', path, '-o', file])
+    const { code } = await billonce(['export', '--journal', path, '-o', file])
 
-  expect(code).toBe(0)
-  const [head = [], ...rows] = await read(file)
-  const readColumn = (name: string): unknown[] => rows.map((row) => row[head.indexOf(name)])
-  expect(readColumn('operation')).toEqual([...ids, ...quantities])
-  expect(readColumn('amount')).toEqual([...ids.map(() => 450), null, null, null])
-  expect(readColumn('quantity')).toEqual([...ids.map(() => null), 3.5, 1 / 3, '90071992547409930.5'])
-  expect(readColumn('receipt_id')).toEqual(rows.map(() => '007'))
-})
+    expect(code).toBe(0)
+    const [head = [], ...rows] = await read(file)
+    const readColumn = (name: string): unknown[] => rows.map((row) => row[head.indexOf(name)])
+    expect(readColumn('operation')).toEqual([...ids, ...quantities])
+    expect(readColumn('amount')).toEqual([...ids.map(() => 450), null, null, null])
+    expect(readColumn('quantity')).toEqual([...ids.map(() => null), 3.5, 1 / 3, '90071992547409930.5'])
+    expect(readColumn('receipt_id')).toEqual(rows.map(() => '007'))
+  },
+)
 
 test.for(Object.entries(READERS))('%s opens a sheet with values that XML or Excel would change', async ([, read]) => {
   const { file } = setUpFolder()
@@ -72,7 +77,7 @@ test.for(Object.entries(READERS))('%s opens a sheet with values that XML or Exce
   ])
 })
 
-test('waits for the disk before it reads more rows', async () => {
+test('waits for the disk before it reads more rows', { tags: 'full' }, async () => {
   let rowsRead = 0
   function* listBatches(): Generator<string[][]> {
     for (; rowsRead < 1_000_000; rowsRead += 1) yield [[crypto.randomUUID().repeat(10)]]

@@ -9,6 +9,7 @@ import { createTenants } from 'billonce/tenants'
 import { createFakeApi, status } from 'billonce/testing'
 import { createStripe } from 'billonce/testing/stripe'
 import { expect, onTestFinished, test } from 'vitest'
+import { casesOfRun } from '../support/length.ts'
 import { nodeArguments } from '../support/node-program.ts'
 
 // In real time, because a fake timer runs its callback in the context of the code that advances the clock.
@@ -55,7 +56,7 @@ function record(billing: BillingClient, name: string, background = true) {
   return tenant.run(name, () => billing.recordUsage(usage, { operationId: name, background }))
 }
 
-test("queued writes and their retries run in no other call's context", async () => {
+test("queued writes and their retries run in no other call's context", { tags: 'full' }, async () => {
   const { api, createClient, listHandled, listForeign } = setUp()
   const billing = createClient()
   api.faults.add(status(502, { request: 3 }))
@@ -66,21 +67,24 @@ test("queued writes and their retries run in no other call's context", async () 
   expect(listForeign()).toEqual([])
 })
 
-test.each(['a client', 'tenants'])('start() of %s does not keep the context of its request', async (source) => {
-  const { options, createClient, listHandled, listForeign } = setUp()
-  await record(createClient({ credentials: () => Promise.reject(new Error('signed out')) }), 'unsent', false)
-  const failing = createClient({ onSettled: { usage: () => Promise.reject(new Error('not today')) } })
-  await record(failing, 'unhandled', false)
-  await failing.close()
+test.each(casesOfRun(['a client', 'tenants']))(
+  'start() of %s does not keep the context of its request',
+  async (source) => {
+    const { options, createClient, listHandled, listForeign } = setUp()
+    await record(createClient({ credentials: () => Promise.reject(new Error('signed out')) }), 'unsent', false)
+    const failing = createClient({ onSettled: { usage: () => Promise.reject(new Error('not today')) } })
+    await record(failing, 'unhandled', false)
+    await failing.close()
 
-  const tenants = createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
-  onTestFinished(() => tenants.close())
-  const started = source === 'tenants' ? tenants : createClient()
-  tenant.run('first request', () => started.start())
-  await expect.poll(listHandled, WAIT).toHaveLength(2)
+    const tenants = createTenants({ ...options, credentials: ({ scope }) => ({ scope, headers: {} }) })
+    onTestFinished(() => tenants.close())
+    const started = source === 'tenants' ? tenants : createClient()
+    tenant.run('first request', () => started.start())
+    await expect.poll(listHandled, WAIT).toHaveLength(2)
 
-  expect(listForeign()).toEqual([])
-})
+    expect(listForeign()).toEqual([])
+  },
+)
 
 test('the handler of an awaited call has its context, and so has every handler of resume()', async () => {
   const { createClient, listHandled } = setUp()

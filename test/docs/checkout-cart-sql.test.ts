@@ -82,7 +82,7 @@ describe('with card tokens', () => {
     expect(await findCart()).toMatchObject({ goods: { '5000 usd': ['tea'] } })
   })
 
-  test('keeps the cart during an outage, and changes it after 3-D Secure has expired', async () => {
+  test('keeps the cart during an outage, and changes it after 3-D Secure has expired', { tags: 'full' }, async () => {
     const { provider, click, change } = await openCart()
     await click('3ds')
     provider.onGet = respondWith(503)

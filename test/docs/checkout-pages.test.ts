@@ -84,7 +84,7 @@ async function runCheckout(afterClick?: (code: PaymentCode) => Promise<void>): P
   expect(shop.stripe.ledger.charges).toMatchObject([{ amount: 4800 }])
 }
 
-test('the React page charges once', async () => {
+test('the React page charges once', { tags: 'full' }, async () => {
   shop.orders.set('order-990', { amount: 4800, currency: 'eur' })
   vi.stubGlobal('loadStripe', () => undefined)
   vi.stubGlobal('Elements', ({ children }: PropsWithChildren) => children)
@@ -99,7 +99,7 @@ test('the React page charges once', async () => {
   await runCheckout()
 })
 
-test('the React page with card fields shows their error, and charges once', async () => {
+test('the React page with card fields shows their error, and charges once', { tags: 'full' }, async () => {
   shop.orders.set('order-988', { amount: 4800, currency: 'eur' })
   const numberField = {}
   for (const name of ['CardNumberElement', 'CardExpiryElement', 'CardCvcElement']) vi.stubGlobal(name, () => null)
@@ -128,7 +128,7 @@ test('the React page with card fields shows their error, and charges once', asyn
   })
 })
 
-test('the React component for any provider charges once', async () => {
+test('the React component for any provider charges once', { tags: 'full' }, async () => {
   shop.orders.set('order-989', { amount: 4800, currency: 'eur' })
   const props = { order: 'order-989', amount: 4800, createToken }
   const { Pay } = await load<{ Pay: FunctionComponent<typeof props> }>(
@@ -142,7 +142,7 @@ test('the React component for any provider charges once', async () => {
   await runCheckout()
 })
 
-test('the page without a framework charges once', async () => {
+test('the page without a framework charges once', { tags: 'full' }, async () => {
   shop.orders.set('order-991', { amount: 4800, currency: 'eur' })
   find('main').innerHTML = '<button></button><a></a><output></output>'
   vi.stubGlobal('button', find('button'))
@@ -157,7 +157,7 @@ test('the page without a framework charges once', async () => {
   expect(find('a').hidden).toBe(true)
 })
 
-test('the Vue composable pays, and follows a change of the order', async () => {
+test('the Vue composable pays, and follows a change of the order', { tags: 'full' }, async () => {
   type Page = { usePayment: (order: () => string) => { state: Ref<PaymentState>; pay: (params: PayParams) => unknown } }
 
   const { usePayment } = await load<Page>('docs/guides/checkout/payment-page.md', 'ts', 'usePayment')
@@ -260,7 +260,7 @@ describe("a guest's token", () => {
     await expect.poll(() => store.getState().code, { timeout: 10_000 }).toBe(code)
   }
 
-  test('shows the payment in another browser, leaves the URL, and survives a reload', async () => {
+  test('shows the payment in another browser, leaves the URL, and survives a reload', { tags: 'full' }, async () => {
     await openGuestShop()
     const started = await postCard('guest-1', 'pm_card_threeDSecure2Required', { cookie: 'guest' })
     const [bankUrl] = /https:[^"]+/.exec(await started.text())!
@@ -273,7 +273,7 @@ describe("a guest's token", () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('survives a reload if storage is blocked', async () => {
+  test('survives a reload if storage is blocked', { tags: 'full' }, async () => {
     const { getOrderUrl } = await openGuestShop()
     vi.stubGlobal('sessionStorage', null)
     await expectPage(getOrderUrl('guest-2'), 'unpaid')

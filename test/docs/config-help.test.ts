@@ -106,7 +106,7 @@ test.for([
   expect(shipOrder).toHaveBeenCalledTimes(parcels)
 })
 
-test('reconcile does not reject spent credits because no charge has their key', async () => {
+test('reconcile does not reject spent credits because no charge has their key', { tags: 'full' }, async () => {
   const { api, run, createClient } = await setUp()
   const billing = createClient({ retry: { maxAttempts: 1 } })
   api.faults.add(loseResponse())

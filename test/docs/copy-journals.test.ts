@@ -24,22 +24,26 @@ function createOldFile() {
   return { old, copyInto }
 }
 
-test('after copyEntries, paid orders are not billed again, and a waiting one is billed once', async () => {
-  const { old, copyInto } = createOldFile()
-  const journal = memoryJournal()
-  const shop = new RepairShop(() => journal)
-  for (const order of [...FILLERS, 'paid']) await shop.pay(order, old)
-  await shop.queue('waiting', old)
+test(
+  'after copyEntries, paid orders are not billed again, and a waiting one is billed once',
+  { tags: 'full' },
+  async () => {
+    const { old, copyInto } = createOldFile()
+    const journal = memoryJournal()
+    const shop = new RepairShop(() => journal)
+    for (const order of [...FILLERS, 'paid']) await shop.pay(order, old)
+    await shop.queue('waiting', old)
 
-  await copyInto(journal)
-  await shop.resume()
-  // A second run must not bring the waiting charge back.
-  await copyInto(journal)
+    await copyInto(journal)
+    await shop.resume()
+    // A second run must not bring the waiting charge back.
+    await copyInto(journal)
 
-  await shop.expectBilledOnce([...FILLERS, 'paid', 'waiting'])
-})
+    await shop.expectBilledOnce([...FILLERS, 'paid', 'waiting'])
+  },
+)
 
-test('after copyNewOperations, every order of either journal is billed once', async () => {
+test('after copyNewOperations, every order of either journal is billed once', { tags: 'full' }, async () => {
   const [oldJournal, newJournal] = [memoryJournal(), memoryJournal()]
   const shop = new RepairShop(() => oldJournal)
   await shop.pay('paid-in-old')

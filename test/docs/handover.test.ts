@@ -164,7 +164,7 @@ describe.each(
     ['as printed', () => server.serve],
   ]),
 )('with the server %s', (_, createServe) => {
-  test('support corrects a rejected trip', async () => {
+  test('support corrects a rejected trip', { tags: 'full' }, async () => {
     const phone = setUpPhone(createServe())
     const tab = await phone.launch()
     await tab.drive('cus_unknown')
@@ -183,7 +183,7 @@ describe.each(
     expect(phone.notified).toHaveLength(1)
   })
 
-  test('support corrects a trip that is rejected after a lost response', async () => {
+  test('support corrects a trip that is rejected after a lost response', { tags: 'full' }, async () => {
     const phone = setUpPhone(createServe())
     phone.onWrite = loseFirstResponse(phone.serve)
     const first = await phone.launch()
@@ -198,32 +198,37 @@ describe.each(
     await phone.expectBilledOnce(tab)
   })
 
-  test.each(['before', 'after'])('the user corrects a reported trip with tryAgain, %s support', async (when) => {
-    const phone = setUpPhone(createServe())
-    const tab = await phone.launch()
-    const { id, startedAt } = await tab.drive('cus_unknown')
-    await advanceTime(HOUR_MS)
-    const [row = {}] = await server.listStuck()
+  test.each(casesOfRun(['before', 'after']))(
+    'the user corrects a reported trip with tryAgain, %s support',
+    async (when) => {
+      const phone = setUpPhone(createServe())
+      const tab = await phone.launch()
+      const { id, startedAt } = await tab.drive('cus_unknown')
+      await advanceTime(HOUR_MS)
+      const [row = {}] = await server.listStuck()
 
-    if (when === 'after') await server.repairTrip(row, FIX)
-    // A browser sends a new revision only once it knows that the rejection is final.
-    const decision = { source: 'decision', by: 'app', why: 'not booked', found: 'not-applied' } as const
-    await admin.recordEvidence(tab.billing, { kind: 'usage', operationId: id }, decision)
-    const usage = { meter: 'km', quantity: 12, ...FIX, occurredAt: new Date(startedAt), metadata: { trip: id } }
-    const [outcome] = await Promise.all([
-      tab.billing.recordUsage(usage, { operationId: id, tryAgain: true }),
-      advanceTime(MINUTE_MS),
-    ])
-    await server.repairTrip(row, FIX)
+      if (when === 'after') await server.repairTrip(row, FIX)
+      // A browser sends a new revision only once it knows that the rejection is final.
+      const decision = { source: 'decision', by: 'app', why: 'not booked', found: 'not-applied' } as const
+      await admin.recordEvidence(tab.billing, { kind: 'usage', operationId: id }, decision)
+      const usage = { meter: 'km', quantity: 12, ...FIX, occurredAt: new Date(startedAt), metadata: { trip: id } }
+      const [outcome] = await Promise.all([
+        tab.billing.recordUsage(usage, { operationId: id, tryAgain: true }),
+        advanceTime(MINUTE_MS),
+      ])
+      await server.repairTrip(row, FIX)
 
-    expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
-    await phone.expectBilledOnce(tab)
-  })
+      expect(outcome).toMatchObject({ status: 'succeeded', revision: 2 })
+      await phone.expectBilledOnce(tab)
+    },
+  )
 
-  test.each([
-    ['billed', 0],
-    ['not billed', 1],
-  ])('an unknown trip that was %s', async (_name, stuckRows) => {
+  test.each(
+    casesOfRun([
+      ['billed', 0],
+      ['not billed', 1],
+    ]),
+  )('an unknown trip that was %s', async (_name, stuckRows) => {
     const phone = setUpPhone(createServe())
     phone.onWrite = async (request) => (stuckRows === 0 && (await phone.serve(request)), failToFetch())
     const first = await phone.launch()
@@ -281,26 +286,30 @@ describe.each(
     })
   })
 
-  test.each(casesOfRun([500, 404]))('a lasting %i is fixed after support has booked the trip', async (status) => {
-    const phone = setUpPhone(createServe())
-    phone.onWrite = () => new Response('No.', { status })
-    const first = await phone.launch()
-    await first.drive()
-    first.kill()
+  test.each(casesOfRun([500, 404]))(
+    'a lasting %i is fixed after support has booked the trip',
+    { tags: 'full' },
+    async (status) => {
+      const phone = setUpPhone(createServe())
+      phone.onWrite = () => new Response('No.', { status })
+      const first = await phone.launch()
+      await first.drive()
+      first.kill()
 
-    const second = await phone.launch('ada', { afterDays: 1 })
-    expect(second.labels).toEqual([SAVED])
-    await server.repairAll({ quantity: '11' })
-    second.kill()
+      const second = await phone.launch('ada', { afterDays: 1 })
+      expect(second.labels).toEqual([SAVED])
+      await server.repairAll({ quantity: '11' })
+      second.kill()
 
-    phone.onWrite = phone.serve
-    const tab = await phone.launch()
-    await advanceTime(HOUR_MS)
-    await phone.expectBilledOnce(tab, [{ ...TRIP, km: 11 }])
-    expect(phone.booked.size).toBe(1)
-  })
+      phone.onWrite = phone.serve
+      const tab = await phone.launch()
+      await advanceTime(HOUR_MS)
+      await phone.expectBilledOnce(tab, [{ ...TRIP, km: 11 }])
+      expect(phone.booked.size).toBe(1)
+    },
+  )
 
-  test('support corrects a trip whose own body causes a 500', async () => {
+  test('support corrects a trip whose own body causes a 500', { tags: 'full' }, async () => {
     const phone = setUpPhone(createServe())
     const first = await phone.launch()
     // PostgreSQL rejects this character.
@@ -316,11 +325,13 @@ describe.each(
 })
 
 describe('the report', () => {
-  test.each<[string, Respond]>([
-    ['is lost', (request) => server.serve(request).then(failToFetch)],
-    ['is a login page', () => new Response('<h1>Sign in</h1>')],
-    ["is a gateway's JSON", () => Response.json({ ok: true })],
-  ])('is posted again if its response %s', async (_, respond) => {
+  test.each(
+    casesOfRun<[string, Respond]>([
+      ['is lost', (request) => server.serve(request).then(failToFetch)],
+      ['is a login page', () => new Response('<h1>Sign in</h1>')],
+      ["is a gateway's JSON", () => Response.json({ ok: true })],
+    ]),
+  )('is posted again if its response %s', async (_, respond) => {
     const phone = setUpPhone()
     phone.onReport = respond
     const tab = await phone.launch()
@@ -336,7 +347,7 @@ describe('the report', () => {
     await phone.expectBilledOnce(tab)
   })
 
-  test('that gets a 413 does not block the next, and its error reaches no tracker', async () => {
+  test('that gets a 413 does not block the next, and its error reaches no tracker', { tags: 'full' }, async () => {
     const phone = setUpPhone()
     phone.onReport = async (request) => {
       const isLarge = (await request.clone().text()).includes('999.000')
@@ -367,7 +378,7 @@ describe('the report', () => {
     await phone.expectBilledOnce(tab)
   })
 
-  test("of a stranger does not replace the user's own", async () => {
+  test("of a stranger does not replace the user's own", { tags: 'full' }, async () => {
     const phone = setUpPhone()
     const tab = await phone.launch()
     const { id } = await tab.drive('cus_unknown')
@@ -415,7 +426,7 @@ describe('the report', () => {
 })
 
 describe('the server', () => {
-  test('books nothing without its index, for the phone or for support', async () => {
+  test('books nothing without its index, for the phone or for support', { tags: 'full' }, async () => {
     const phone = setUpPhone()
     await server.select('ALTER TABLE trips DROP CONSTRAINT trips_account_trip_key')
     await phone.strandTrip()
@@ -512,7 +523,7 @@ describe('a trip that an earlier app has queued without its ID', () => {
     )
   }
 
-  test('is not billed again with the upgrade step, if the old server has booked it', async () => {
+  test('is not billed again with the upgrade step, if the old server has booked it', { tags: 'full' }, async () => {
     await using upgraded = await startUpgradedServer()
     await upgraded.select('ALTER TABLE trips DROP trip CASCADE, ADD request_key text NOT NULL')
     const phone = setUpPhone(upgraded.serve)
@@ -528,7 +539,7 @@ describe('a trip that an earlier app has queued without its ID', () => {
     expect(tab.labels).toEqual([])
   })
 
-  test('is billed once with the upgrade step, if its user returns after the repair', async () => {
+  test('is billed once with the upgrade step, if its user returns after the repair', { tags: 'full' }, async () => {
     await using upgraded = await startUpgradedServer()
     const phone = setUpPhone(upgraded.serve)
     await phone.strandTrip(oldApp)

@@ -66,7 +66,7 @@ async function restoreShop() {
 }
 
 describe.runIf(isOurServer)('a day after a restore', () => {
-  test('the comparison reports nothing if the steps were followed', async () => {
+  test('the comparison reports nothing if the steps were followed', { tags: 'full' }, async () => {
     const { fake, shop, buy, since, reopen, listPaid, intents } = await restoreShop()
 
     // "Your own tables"

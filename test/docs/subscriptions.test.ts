@@ -37,72 +37,76 @@ async function openSaas(options: StripeOptions = {}) {
   }
 }
 
-test('a user has one subscription at a time, has the plan that she pays for, and reads what is true', async () => {
-  const { fake, saas, click, readThanks, getPrices, getSubscription } = await openSaas()
+test(
+  'a user has one subscription at a time, has the plan that she pays for, and reads what is true',
+  { tags: 'full' },
+  async () => {
+    const { fake, saas, click, readThanks, getPrices, getSubscription } = await openSaas()
 
-  // A double click, and then an old tab with another plan.
-  const post = (): Promise<string> => saas.visit('anna', 'POST', '/subscribe/pro')
-  const [pro, again] = await saas.run(Promise.all([post(), post()]))
-  expect(pro).toEqual(expect.stringMatching(SESSION_URL))
-  expect(again).toEqual(pro)
-  fake.paySession(pro)
-  await saas.deliverWebhooks()
-  expect(await getPrices('anna')).toEqual(['price_pro'])
-  expect(await readThanks('anna', pro)).toContain('Your payment has been received')
-  expect(await readThanks('ben', pro)).toBe('404 Not Found')
-  await saas.advanceTime(DAY_MS)
-  expect(await click('anna', 'team')).toMatch(/already/)
+    // A double click, and then an old tab with another plan.
+    const post = (): Promise<string> => saas.visit('anna', 'POST', '/subscribe/pro')
+    const [pro, again] = await saas.run(Promise.all([post(), post()]))
+    expect(pro).toEqual(expect.stringMatching(SESSION_URL))
+    expect(again).toEqual(pro)
+    fake.paySession(pro)
+    await saas.deliverWebhooks()
+    expect(await getPrices('anna')).toEqual(['price_pro'])
+    expect(await readThanks('anna', pro)).toContain('Your payment has been received')
+    expect(await readThanks('ben', pro)).toBe('404 Not Found')
+    await saas.advanceTime(DAY_MS)
+    expect(await click('anna', 'team')).toMatch(/already/)
 
-  // Two kills. Then the webhooks are lost, and the user never returns.
-  for (const url of [/customers$/, /checkout\/sessions$/]) {
-    saas.killAfter(url)
-    await expect(click('ben')).rejects.toThrow('Failed to fetch')
-    await saas.restart()
-  }
-  const bens = await click('ben')
-  fake.paySession(bens)
-  saas.loseWebhooks()
-  await saas.advanceTime(DAY_MS)
-  expect(await getPrices('ben')).toEqual(['price_pro'])
+    // Two kills. Then the webhooks are lost, and the user never returns.
+    for (const url of [/customers$/, /checkout\/sessions$/]) {
+      saas.killAfter(url)
+      await expect(click('ben')).rejects.toThrow('Failed to fetch')
+      await saas.restart()
+    }
+    const bens = await click('ben')
+    fake.paySession(bens)
+    saas.loseWebhooks()
+    await saas.advanceTime(DAY_MS)
+    expect(await getPrices('ben')).toEqual(['price_pro'])
 
-  // An hour of errors, for a new user and for a subscriber. Stripe stores the first under its idempotency key.
-  fake.faults.add(savedFailure(500, { kind: 'create-customer', times: 1 }))
-  expect(await click('carl')).toMatch(/try again/i)
-  fake.faults.add(status(503))
-  for (const user of ['carl', 'ben']) expect(await click(user)).toMatch(/try again/i)
-  await saas.advanceTime(HOUR_MS)
-  fake.faults.clear()
-  expect(await click('carl')).toMatch(SESSION_URL)
+    // An hour of errors, for a new user and for a subscriber. Stripe stores the first under its idempotency key.
+    fake.faults.add(savedFailure(500, { kind: 'create-customer', times: 1 }))
+    expect(await click('carl')).toMatch(/try again/i)
+    fake.faults.add(status(503))
+    for (const user of ['carl', 'ben']) expect(await click(user)).toMatch(/try again/i)
+    await saas.advanceTime(HOUR_MS)
+    fake.faults.clear()
+    expect(await click('carl')).toMatch(SESSION_URL)
 
-  // A renewal and a cancellation are lost. The user signs up again before the sweep finds them.
-  await saas.advanceTime(28 * DAY_MS)
-  fake.renew(getSubscription(pro))
-  fake.cancelSubscription(getSubscription(pro))
-  saas.loseWebhooks()
-  const team = await click('anna', 'team')
-  fake.paySession(team)
-  await saas.deliverWebhooks()
-  await saas.advanceTime(HOUR_MS)
-  expect(await getPrices('anna')).toEqual(['price_team'])
+    // A renewal and a cancellation are lost. The user signs up again before the sweep finds them.
+    await saas.advanceTime(28 * DAY_MS)
+    fake.renew(getSubscription(pro))
+    fake.cancelSubscription(getSubscription(pro))
+    saas.loseWebhooks()
+    const team = await click('anna', 'team')
+    fake.paySession(team)
+    await saas.deliverWebhooks()
+    await saas.advanceTime(HOUR_MS)
+    expect(await getPrices('anna')).toEqual(['price_team'])
 
-  // A failed renewal keeps the plan while Stripe retries.
-  fake.renew(getSubscription(bens), 'pm_card_chargeDeclined')
-  await saas.deliverWebhooks()
-  expect(await getPrices('ben')).toEqual(['price_pro'])
-  fake.cancelSubscription(getSubscription(bens))
-  await saas.deliverWebhooks()
-  expect(await getPrices('ben')).toEqual([])
+    // A failed renewal keeps the plan while Stripe retries.
+    fake.renew(getSubscription(bens), 'pm_card_chargeDeclined')
+    await saas.deliverWebhooks()
+    expect(await getPrices('ben')).toEqual(['price_pro'])
+    fake.cancelSubscription(getSubscription(bens))
+    await saas.deliverWebhooks()
+    expect(await getPrices('ben')).toEqual([])
 
-  // A wrong price.
-  fake.archivePrice('price_pro')
-  saas.errors.length = 0
-  expect(await click('carl')).toMatch(/contact us/)
-  expect(saas.errors).toEqual([expect.stringContaining('price')])
+    // A wrong price.
+    fake.archivePrice('price_pro')
+    saas.errors.length = 0
+    expect(await click('carl')).toMatch(/contact us/)
+    expect(saas.errors).toEqual([expect.stringContaining('price')])
 
-  expect(new Set(fake.ledger.sessions.map(({ customer }) => customer)).size).toBe(3)
-  expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual([900, 900, 900, 2900])
-  expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
-})
+    expect(new Set(fake.ledger.sessions.map(({ customer }) => customer)).size).toBe(3)
+    expect(fake.ledger.charges.map(({ amount }) => amount)).toEqual([900, 900, 900, 2900])
+    expect(fake.ledger.subscriptions.map((one) => one.status)).toEqual(['canceled', 'canceled', 'active'])
+  },
+)
 
 test("the cancellation of an erased user's plan creates no row", async () => {
   const { fake, saas, click, getSubscription } = await openSaas()

@@ -27,6 +27,7 @@ test.for(['bad', null])('the customer pays in the checkout after the card %s', a
 
 test.for(['expired', 'canceled', 'void'])(
   'opening the page does not charge the card of a charge that is %s',
+  { tags: 'full' },
   async (end) => {
     const shop = new Shop()
     shop.api.fault = 429

@@ -37,7 +37,7 @@ test('without onDeclined, a removed card fails the job, and raises an alert unti
   expect(shop.api.presented).toEqual([])
 })
 
-test('a card that is added days later waits for a job', async () => {
+test('a card that is added days later waits for a job', { tags: 'full' }, async () => {
   const shop = new Shop({ table: { onDeclined: undefined } })
   shop.api.fault = 429
   await shop.job()
@@ -259,7 +259,7 @@ test("gives one try for a mayRetryAt from a database whose clock is ahead of the
   }
 })
 
-test('a load that returns a new token each time ends with the first time limit', async () => {
+test('a load that returns a new token each time ends with the first time limit', { tags: 'full' }, async () => {
   let loads = 0
   const shop = new Shop({ table: { load: () => ({ ...shop.invoice, paymentMethod: `token-${(loads += 1)}` }) } })
 

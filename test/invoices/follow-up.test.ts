@@ -102,7 +102,7 @@ test('the prompt retry fetches the receipt of a recorded payment, although the c
   expect(await shop.listAlerts()).toEqual([])
 })
 
-test('does not reopen a charge that has expired, until a job runs', async () => {
+test('does not reopen a charge that has expired, until a job runs', { tags: 'full' }, async () => {
   const shop = new Shop()
   shop.api.fault = 429
   await shop.job({})

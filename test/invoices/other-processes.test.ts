@@ -36,7 +36,7 @@ function openFile() {
 describe('with tenants.start()', () => {
   virtualTime()
 
-  test("follows each tenant's own invoice, although they have the same ID", async () => {
+  test("follows each tenant's own invoice, although they have the same ID", { tags: 'full' }, async () => {
     const { api, options } = new Shop()
     const scopes = Array.from({ length: 60 }, (_, index) => `org_${index}`)
     const open = { status: 'open', amount: 5000, currency: 'usd', paymentMethod: 'old', paymentId: null } as const
@@ -72,7 +72,7 @@ describe('with tenants.start()', () => {
 describe('the command line', () => {
   const openShop = (): Shop => new Shop({ driver: 'command', journal: openFile()('journal.sqlite').open() })
 
-  test('evidence sends nothing, although its handler stores the next card', async () => {
+  test('evidence sends nothing, although its handler stores the next card', { tags: 'full' }, async () => {
     const shop = openShop()
     shop.update({ paymentMethod: '3ds' })
     await shop.job()
@@ -158,21 +158,25 @@ describe('a restored journal', () => {
     expect(await shop.listAlerts()).toEqual(alerts)
   })
 
-  test('goes on with the new card once a person has confirmed a decline that it has lost', async () => {
-    const shop = await restore('bad', async (before) => before.giveCard('new'))
-    expect(await shop.listAlerts()).toEqual(['unknown key-conflict'])
+  test(
+    'goes on with the new card once a person has confirmed a decline that it has lost',
+    { tags: 'full' },
+    async () => {
+      const shop = await restore('bad', async (before) => before.giveCard('new'))
+      expect(await shop.listAlerts()).toEqual(['unknown key-conflict'])
 
-    await shop.recordNotApplied()
-    shop.giveCard('new')
-    await shop.work(5)
-    await shop.job()
-    await shop.work()
+      await shop.recordNotApplied()
+      shop.giveCard('new')
+      await shop.work(5)
+      await shop.job()
+      await shop.work()
 
-    expect(shop.api.presented).toEqual(['bad', 'new'])
-    expect(shop.invoice.status).toBe('paid')
-  })
+      expect(shop.api.presented).toEqual(['bad', 'new'])
+      expect(shop.invoice.status).toBe('paid')
+    },
+  )
 
-  test('does not resend a charge in doubt after another card has paid its invoice', async () => {
+  test('does not resend a charge in doubt after another card has paid its invoice', { tags: 'full' }, async () => {
     const payWithNewCard = async (before: Shop): Promise<void> => {
       await before.recordNotApplied()
       await before.job()
@@ -232,7 +236,7 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
     return { shop, old, chargeInOld }
   }
 
-  test('an invoice that both charge at once is charged once', async () => {
+  test('an invoice that both charge at once is charged once', { tags: 'full' }, async () => {
     const { shop, old, chargeInOld } = await openBoth()
 
     await Promise.all([chargeInOld(), shop.job(), chargeInOld(), shop.job()])
@@ -242,7 +246,7 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
     expect(shop.invoice.status).toBe('paid')
   })
 
-  test('a charge that it has stored keeps its card', async () => {
+  test('a charge that it has stored keeps its card', { tags: 'full' }, async () => {
     const { shop, chargeInOld } = await openBoth()
     shop.api.fault = 429
     await chargeInOld()
@@ -256,7 +260,7 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
     expect(shop.calls).toEqual(['paid'])
   })
 
-  test('a collected charge still follows its invoice after that release has retried it', async () => {
+  test('a collected charge still follows its invoice after that release has retried it', { tags: 'full' }, async () => {
     const { shop, old } = await openBoth()
     shop.api.fault = 429
     await shop.job()

@@ -29,7 +29,7 @@ function openShop(options: ShopOptions): Shop {
   return new Shop({ ...options, journal: withoutClock })
 }
 
-describe.each(casesOfRun(['client', 'fresh', 'tenants'] as const))('driven by %s', (driver) => {
+describe.each(['client', 'fresh', 'tenants'] as const)('driven by %s', { tags: 'full' }, (driver) => {
   testHistories((options) => openShop({ ...options, driver }))
 })
 

@@ -48,7 +48,7 @@ export function testListingOrder(createPlace: CreatePlace): void {
 
 /** A page of the usual number of rows would exhaust the heap if each has a megabyte. */
 export function testLargeEntries(createPlace: CreatePlace): void {
-  test('ends a page early if its entries are large, and skips none', { timeout: 120_000 }, async () => {
+  test('ends a page early if its entries are large, and skips none', { tags: 'full', timeout: 120_000 }, async () => {
     const [store] = await openTwice(createPlace)
     const entries = Array.from({ length: 22 }, (_, index) => {
       const isLarge = index >= 3 && index < 19

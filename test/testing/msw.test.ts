@@ -47,7 +47,7 @@ test.each([{ baseUrl: base }, {}])('responds to the network probe, outside the l
   expect(fakeApi.ledger.requests).toEqual([])
 })
 
-test('surfaces faults as real network failures', async () => {
+test('surfaces faults as real network failures', { tags: 'full' }, async () => {
   const complaints = vi.spyOn(console, 'error')
   fakeApi.faults.add(
     loseResponse({ attempt: 1 }),

@@ -83,7 +83,7 @@ class Counter {
 describe.each(FAULTS.flatMap((fault) => casesOfRun([1, 2]).map((times) => ({ fault, times }))))(
   'the journal fault "$fault", $times in a row',
   ({ fault, times }) => {
-    test.each(Array.from({ length: 9 }, (_, index) => index + 1))(
+    test.each(casesOfRun(Array.from({ length: 9 }, (_, index) => index + 1)))(
       'bills exactly the counts that add() confirmed, if the fault starts at journal call %d',
       async (faulty) => {
         const inner = memoryJournal()

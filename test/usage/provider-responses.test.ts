@@ -5,6 +5,7 @@ import { fetchInBatches } from 'billonce/batch'
 import { lago, polar } from 'billonce/usage'
 import type { BatchDialect } from 'billonce/usage'
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../support/length.ts'
 import { advanceTime, settled, setUp, virtualTime } from '../support/world.ts'
 import { FakeProvider } from './fake-provider.ts'
 
@@ -167,10 +168,12 @@ describe('Lago', () => {
     expect(await report({}, {})).toEqual(['rejected', 'succeeded'])
   })
 
-  test.each([
-    ['large metadata', 'x'.repeat(2800)],
-    ['a NUL', 'a\0b'],
-  ])('an event with %s stays unknown with an alert, and the rest of its batch is counted', async (_, note) => {
+  test.each(
+    casesOfRun([
+      ['large metadata', 'x'.repeat(2800)],
+      ['a NUL', 'a\0b'],
+    ]),
+  )('an event with %s stays unknown with an alert, and the rest of its batch is counted', async (_, note) => {
     const { billing, record, server } = connect(lago())
     billing.start()
 

@@ -8,6 +8,7 @@ import { creditsMiddleware, InsufficientCreditsError } from 'billonce/ai'
 import type { CreditsMiddlewareOptions } from 'billonce/ai'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import type { CallParams } from '../../../src/addons/ai/cost.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { nodeArguments } from '../../support/node-program.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import { expectHeld, useLedgers } from '../credits/set-up.ts'
@@ -39,24 +40,26 @@ describe('a finished call', () => {
 
   const unusual = { unified: 'other', raw: 'eos' } as const
   const cached = finish(1000, 10, 'stop', { cacheRead: 600, cacheWrite: 300 })
-  test.each([
-    ['cache reads and writes', { ...PRICE, cacheRead: 0.1, cacheWrite: 1.25 }, cached, 100 + 60 + 375 + 40],
-    ['cached input without a price of its own', PRICE, cached, 1040],
-    ['input without a total', PRICE, finish(undefined, 1, 'stop', { noCache: 7, cacheRead: 2 }), 13],
-    ['fractions, rounded up once', { input: 0.1, output: 0.1 }, finish(11, 11), 3],
-    ['fractions without floating-point error', { input: 0.07, output: 0 }, finish(100, 5), 7],
-    ['usage above the hold', PRICE, finish(200_000, 1), 200_004],
-    ['usage with an unusual finish reason', PRICE, { ...finish(130, 7), finishReason: unusual }, 158],
-    ['missing usage by the estimate', PRICE, finish(), 140],
-    ['usage of zero by the estimate', PRICE, finish(0, 0), 140],
-    ['invalid usage by the estimate', PRICE, finish(NaN, -1), 140],
-    ['estimated input at the full price', { ...PRICE, cacheRead: 0.1 }, finish(), 140],
-    ['usage without a finish reason', PRICE, finish(130, 7, 'other'), 158],
-    ['usage of zero before tool calls as free', PRICE, finish(0, 0, 'tool-calls'), 0],
-    ['missing usage before tool calls by the estimate', PRICE, finish(undefined, undefined, 'tool-calls'), 140],
-    ['reasoning that the total leaves out', PRICE, withReasoning(finish(7, 1), 340), 1371],
-    ['reasoning that is the whole output', PRICE, withReasoning(finish(7, 340), 340), 1367],
-  ])('prices %s', async (_, price, end, cost) => {
+  test.each(
+    casesOfRun([
+      ['cache reads and writes', { ...PRICE, cacheRead: 0.1, cacheWrite: 1.25 }, cached, 100 + 60 + 375 + 40],
+      ['cached input without a price of its own', PRICE, cached, 1040],
+      ['input without a total', PRICE, finish(undefined, 1, 'stop', { noCache: 7, cacheRead: 2 }), 13],
+      ['fractions, rounded up once', { input: 0.1, output: 0.1 }, finish(11, 11), 3],
+      ['fractions without floating-point error', { input: 0.07, output: 0 }, finish(100, 5), 7],
+      ['usage above the hold', PRICE, finish(200_000, 1), 200_004],
+      ['usage with an unusual finish reason', PRICE, { ...finish(130, 7), finishReason: unusual }, 158],
+      ['missing usage by the estimate', PRICE, finish(), 140],
+      ['usage of zero by the estimate', PRICE, finish(0, 0), 140],
+      ['invalid usage by the estimate', PRICE, finish(NaN, -1), 140],
+      ['estimated input at the full price', { ...PRICE, cacheRead: 0.1 }, finish(), 140],
+      ['usage without a finish reason', PRICE, finish(130, 7, 'other'), 158],
+      ['usage of zero before tool calls as free', PRICE, finish(0, 0, 'tool-calls'), 0],
+      ['missing usage before tool calls by the estimate', PRICE, finish(undefined, undefined, 'tool-calls'), 140],
+      ['reasoning that the total leaves out', PRICE, withReasoning(finish(7, 1), 340), 1371],
+      ['reasoning that is the whole output', PRICE, withReasoning(finish(7, 340), 340), 1367],
+    ]),
+  )('prices %s', async (_, price, end, cost) => {
     const { bill, getSpent } = await setUp(undefined, { price })
     await generateText({ model: bill(generating(end)), prompt })
     expect(await getSpent()).toBe(cost)

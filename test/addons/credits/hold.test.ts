@@ -231,13 +231,17 @@ describe('track', () => {
     expect(await listEnds()).toEqual(['settle 92'])
   })
 
-  test('does not fail the stream while the database is down, and settles when it is back', async () => {
-    const { hold, database, errors, other, account } = await setUp()
-    database.isDown = true
-    const reading = readAll(hold.track(createSource([1, 2], 'close').stream, Number))
-    await expect.poll(() => errors).toMatchObject([{ fault: 'full' }, { fault: 'full' }])
-    database.isDown = false
-    expect(await reading).toEqual([1, 2])
-    expect(await other.balance(account)).toMatchObject({ available: 98, held: 0 })
-  })
+  test(
+    'does not fail the stream while the database is down, and settles when it is back',
+    { tags: 'full' },
+    async () => {
+      const { hold, database, errors, other, account } = await setUp()
+      database.isDown = true
+      const reading = readAll(hold.track(createSource([1, 2], 'close').stream, Number))
+      await expect.poll(() => errors).toMatchObject([{ fault: 'full' }, { fault: 'full' }])
+      database.isDown = false
+      expect(await reading).toEqual([1, 2])
+      expect(await other.balance(account)).toMatchObject({ available: 98, held: 0 })
+    },
+  )
 })

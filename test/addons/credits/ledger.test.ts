@@ -186,7 +186,7 @@ describe('in a transaction', () => {
     return { pool, schema, journal: postgresJournal({ pool, schema }) }
   })
 
-  test("rolls back with it, also as the first call on the pool's only connection", async () => {
+  test("rolls back with it, also as the first call on the pool's only connection", { tags: 'full' }, async () => {
     const { credits, pool } = setUp({ max: 1 })
 
     const db = await pool.connect()
@@ -266,7 +266,7 @@ describe('a lost response to the commit', () => {
     return { proxy, credits, direct, schema }
   }
 
-  test('is never reported as a repeat or as in progress', async () => {
+  test('is never reported as a repeat or as in progress', { tags: 'full' }, async () => {
     const { proxy, credits } = await setUpBehindProxy()
     const lose = <T>(call: () => Promise<T>): Promise<T> => {
       proxy.cutAfter(WRITE, 2)
@@ -379,7 +379,7 @@ describe('errors', () => {
     await expect(billing.consumeCredits({ amount: 0.5 }, id('a'))).rejects.toThrow('a whole number of credits')
   })
 
-  test('a database that is down has taken nothing, and works again later', async () => {
+  test('a database that is down has taken nothing, and works again later', { tags: 'full' }, async () => {
     const { pool, schema } = setUp()
     let isDown = true
     const connect = () => (isDown ? Promise.reject(new Error('connect ECONNREFUSED')) : pool.connect())
@@ -392,21 +392,25 @@ describe('errors', () => {
     expect(await credits.grant('ada', 1, id('a'))).toMatchObject({ isRepeat: false })
   })
 
-  test('close completes a settlement that the database has failed, so that a retry does not pay again', async () => {
-    const { pool, schema } = setUp()
-    let isDown = false
-    const connect = () => (isDown ? Promise.reject(new Error('connect ECONNREFUSED')) : pool.connect())
-    const credits = createCredits({ pool: { connect }, schema })
+  test(
+    'close completes a settlement that the database has failed, so that a retry does not pay again',
+    { tags: 'full' },
+    async () => {
+      const { pool, schema } = setUp()
+      let isDown = false
+      const connect = () => (isDown ? Promise.reject(new Error('connect ECONNREFUSED')) : pool.connect())
+      const credits = createCredits({ pool: { connect }, schema })
 
-    await credits.grant('ada', 100, id('pack'))
-    const hold = expectHeld(await credits.hold('ada', 8, id('image')))
-    isDown = true
-    await expect(hold.settle(5)).rejects.toMatchObject({ name: 'JournalUnavailableError' })
+      await credits.grant('ada', 100, id('pack'))
+      const hold = expectHeld(await credits.hold('ada', 8, id('image')))
+      isDown = true
+      await expect(hold.settle(5)).rejects.toMatchObject({ name: 'JournalUnavailableError' })
 
-    isDown = false
-    expect(await hold.close()).toMatchObject({ status: 'settled', cost: 5, balance: 95 })
-    expect(await credits.hold('ada', 8, id('image'))).toEqual({ status: 'settled', cost: 5 })
-  })
+      isDown = false
+      expect(await hold.close()).toMatchObject({ status: 'settled', cost: 5, balance: 95 })
+      expect(await credits.hold('ada', 8, id('image'))).toEqual({ status: 'settled', cost: 5 })
+    },
+  )
 
   test('an email address is an account, whatever words it has', async () => {
     const { credits } = setUp()
@@ -463,7 +467,7 @@ describe('hosting', () => {
     expect(await credits.grant('ada', 1, id('a'))).toMatchObject({ balance: 1 })
   })
 
-  test.skipIf(!findBouncer())('works behind PgBouncer in transaction mode', async () => {
+  test.skipIf(!findBouncer())('works behind PgBouncer in transaction mode', { tags: 'full' }, async () => {
     const bouncer = await startBouncer(getServer())
     onTestFinished(() => bouncer.stop())
     const { credits } = setUp({ connectionString: bouncer.url })

@@ -7,14 +7,18 @@ import { expectHeld, readActivity, runEveryKindOfJob, useLedgers } from './set-u
 
 const { setUp } = useLedgers(newDatabase)
 
-test('lists each job once with its cost, in pages of any size, without scanning the history', async () => {
-  const { credits } = setUp()
-  const expected = await runEveryKindOfJob(credits)
-  const query = vi.spyOn(pg.Client.prototype, 'query')
-  onTestFinished(() => query.mockRestore())
-  for (const limit of [1, 2, 3, 11, 50]) expect(await readActivity(credits, 'ada', limit)).toEqual(expected)
-  expect(query.mock.calls.map(([text]) => text).join()).not.toContain('min(id)')
-})
+test(
+  'lists each job once with its cost, in pages of any size, without scanning the history',
+  { tags: 'full' },
+  async () => {
+    const { credits } = setUp()
+    const expected = await runEveryKindOfJob(credits)
+    const query = vi.spyOn(pg.Client.prototype, 'query')
+    onTestFinished(() => query.mockRestore())
+    for (const limit of [1, 2, 3, 11, 50]) expect(await readActivity(credits, 'ada', limit)).toEqual(expected)
+    expect(query.mock.calls.map(([text]) => text).join()).not.toContain('min(id)')
+  },
+)
 
 test('takes null as the cursor of the first page', async () => {
   const { credits } = setUp()

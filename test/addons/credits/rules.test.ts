@@ -50,46 +50,50 @@ const anySteps = fc.oneof(
   { weight: 1, arbitrary: fc.array(revokeStep, { maxLength: 40, size: 'max' }).map((steps) => [EXPIRING, ...steps]) },
 )
 
-test('agrees with a second model on any sequence of calls, and the history explains the balance', async () => {
-  const seen = new Set<string>()
-  const property = fc.property(anySteps, (steps) => {
-    const [ledger, model] = [new MemoryLedger(), new Model()]
-    const [ours, theirs]: [unknown[], unknown[]] = [[], []]
-    let shown: string[] = []
-    for (const step of steps) {
-      if (step.kind === 'wait') {
-        for (let tick = 0; tick < step.ticks; tick += 1) model.tick()
-        ledger.nowMs = model.now
-      } else {
-        const isRelative = step.kind === 'grant' && step.expiresAtMs !== null
-        const call = isRelative ? { ...step, expiresAtMs: model.now + Number(step.expiresAtMs) } : step
-        const result = ledger.call(call) as { status?: string; error?: string; isRepeat?: boolean }
-        ours.push(result)
-        theirs.push(model.call(call))
-        seen.add(`${call.kind} ${result.status ?? result.error}${result.isRepeat ? ' again' : ''}`)
+test(
+  'agrees with a second model on any sequence of calls, and the history explains the balance',
+  { tags: 'full', timeout: 120_000 },
+  async () => {
+    const seen = new Set<string>()
+    const property = fc.property(anySteps, (steps) => {
+      const [ledger, model] = [new MemoryLedger(), new Model()]
+      const [ours, theirs]: [unknown[], unknown[]] = [[], []]
+      let shown: string[] = []
+      for (const step of steps) {
+        if (step.kind === 'wait') {
+          for (let tick = 0; tick < step.ticks; tick += 1) model.tick()
+          ledger.nowMs = model.now
+        } else {
+          const isRelative = step.kind === 'grant' && step.expiresAtMs !== null
+          const call = isRelative ? { ...step, expiresAtMs: model.now + Number(step.expiresAtMs) } : step
+          const result = ledger.call(call) as { status?: string; error?: string; isRepeat?: boolean }
+          ours.push(result)
+          theirs.push(model.call(call))
+          seen.add(`${call.kind} ${result.status ?? result.error}${result.isRepeat ? ' again' : ''}`)
+        }
+        const { result: balance, entries } = ledger.preview(BALANCE)
+        const history = [...ledger.entries, ...entries]
+        let sum = 0
+        const isExplained = history.every(
+          (entry, index) =>
+            entry.id === index + 1 &&
+            entry.balance === (sum += entry.amount) &&
+            entry.at >= (history[index - 1] ?? entry).at,
+        )
+        const lines = history.map(({ kind, amount, operationId, at }) => `${kind} ${amount} ${operationId} ${+at}`)
+        const isAppended = shown.every((line, index) => line === lines[index])
+        shown = lines
+        ours.push({ balance, sum, isExplained, isAppended })
+        theirs.push({ balance: model.call(BALANCE), sum: model.unaccounted, isExplained: true, isAppended: true })
       }
-      const { result: balance, entries } = ledger.preview(BALANCE)
-      const history = [...ledger.entries, ...entries]
-      let sum = 0
-      const isExplained = history.every(
-        (entry, index) =>
-          entry.id === index + 1 &&
-          entry.balance === (sum += entry.amount) &&
-          entry.at >= (history[index - 1] ?? entry).at,
-      )
-      const lines = history.map(({ kind, amount, operationId, at }) => `${kind} ${amount} ${operationId} ${+at}`)
-      const isAppended = shown.every((line, index) => line === lines[index])
-      shown = lines
-      ours.push({ balance, sum, isExplained, isAppended })
-      theirs.push({ balance: model.call(BALANCE), sum: model.unaccounted, isExplained: true, isAppended: true })
-    }
-    expect(ours).toEqual(theirs)
-  })
-  await fc.assert(property, { numRuns: isFull ? shareOf(3000) : 100 })
-  const rare = ['revoke revoked again', 'hold settled', 'settle refunded', 'close closed again', 'grant expired']
+      expect(ours).toEqual(theirs)
+    })
+    await fc.assert(property, { numRuns: isFull ? shareOf(3000) : 100 })
+    const rare = ['revoke revoked again', 'hold settled', 'settle refunded', 'close closed again', 'grant expired']
 
-  if (checksCoverage) expect([...seen]).toEqual(expect.arrayContaining(rare))
-}, 120_000)
+    if (checksCoverage) expect([...seen]).toEqual(expect.arrayContaining(rare))
+  },
+)
 
 describe('examples', () => {
   const grant = (operationId: string, amount: number, expiresAtMs: number | null = null): Call => ({

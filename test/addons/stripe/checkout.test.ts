@@ -622,7 +622,7 @@ describe('an off-session charge of a saved card', () => {
     expect(shop.stripe.ledger.requests.filter(({ kind }) => kind === 'confirm')).toHaveLength(1)
   })
 
-  test('does not resume the charge after the order is canceled', async () => {
+  test('does not resume the charge after the order is canceled', { tags: 'full' }, async () => {
     const shop = openShop()
     const next = await dieAt(shop, 'confirm')
     expect(await settled(next.cancel('order-991'))).toBe('canceled')

@@ -125,7 +125,7 @@ test(
   },
 )
 
-test('does not run onFailed for an immediate decline', async () => {
+test('does not run onFailed for an immediate decline', { tags: 'full' }, async () => {
   const shop = openShop()
   shop.payments.start()
   expect(await press(shop, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })

@@ -111,18 +111,22 @@ test.each([false, true])(
   },
 )
 
-test('completes a free order only after canceling its PaymentIntent, and reports a late payment', async () => {
-  const shop = openShop()
-  const sayYes = await openCheck(shop)
-  shop.stripe.faults.add(loseRequest({ kind: 'cancel' }))
+test(
+  'completes a free order only after canceling its PaymentIntent, and reports a late payment',
+  { tags: 'full' },
+  async () => {
+    const shop = openShop()
+    const sayYes = await openCheck(shop)
+    shop.stripe.faults.add(loseRequest({ kind: 'cancel' }))
 
-  expect(await takeFree(shop)).toMatchObject({ status: 'unknown' })
-  expect(shop.told).toEqual([])
+    expect(await takeFree(shop)).toMatchObject({ status: 'unknown' })
+    expect(shop.told).toEqual([])
 
-  sayYes()
-  expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: chairs })
-  expect(shop.told).toEqual(['order-991'])
-})
+    sayYes()
+    expect(await takeFree(shop)).toMatchObject({ status: 'succeeded', receipt: chairs })
+    expect(shop.told).toEqual(['order-991'])
+  },
+)
 
 test.each([false, true])(
   'returns other-payment when a completed free order gets a price (pruned: %s)',

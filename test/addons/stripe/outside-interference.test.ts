@@ -137,7 +137,7 @@ describe('runs onPaid once when support records a payment before the backend see
 })
 
 describe('a saved card that Stripe rejects with 400', () => {
-  test('does not retry the card in the background after returning "declined"', async () => {
+  test('does not retry the card in the background after returning "declined"', { tags: 'full' }, async () => {
     const shop = openShop()
     let refuses = true
     const fetch = (async (url: string, init: RequestInit) => {
@@ -468,7 +468,7 @@ describe('Stripe rejects the confirm with 400', () => {
   )
 })
 
-test('does not run onFailed when the shop cancels a processing debit', async () => {
+test('does not run onFailed when the shop cancels a processing debit', { tags: 'full' }, async () => {
   const shop = openShop()
   expect(await press(shop, 'pm_sepaDebit_successDelayed_de')).toMatchObject({ status: 'accepted' })
   expect(await settled(shop.payments.cancel('order-991'))).toBe('canceled')

@@ -21,39 +21,43 @@ afterAll(async () => {
   await server.stop()
 })
 
-test('commits the writes of onPaid once, in the transaction that completes the order, across four backends', async () => {
-  const journalOf = (): JournalStore => postgresJournal({ pool, allowFsyncOff: true })
-  let failures = 2
-  const shop = openShop({
-    journal: journalOf(),
-    stripe: { latencyMs: 20 },
-    backend: {
-      async onPaid(id, _payment, db) {
-        await db?.query('INSERT INTO parcels VALUES ($1)', [id])
-        if (--failures >= 0) throw new Error('The warehouse is down.')
+test(
+  'commits the writes of onPaid once, in the transaction that completes the order, across four backends',
+  { tags: 'full' },
+  async () => {
+    const journalOf = (): JournalStore => postgresJournal({ pool, allowFsyncOff: true })
+    let failures = 2
+    const shop = openShop({
+      journal: journalOf(),
+      stripe: { latencyMs: 20 },
+      backend: {
+        async onPaid(id, _payment, db) {
+          await db?.query('INSERT INTO parcels VALUES ($1)', [id])
+          if (--failures >= 0) throw new Error('The warehouse is down.')
+        },
       },
-    },
-  })
-  const backends = [shop.payments, ...[1, 2, 3].map(() => shop.newBackend({ journal: journalOf() }))]
-  const charge = (index: number): Request =>
-    new Request('https://shop.example/billing/charges', {
-      method: 'POST',
-      headers: { 'content-type': 'application/json', 'idempotency-key': `k${index}` },
-      body: JSON.stringify({ ...order, ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }),
     })
-  const press = async (): Promise<unknown[]> =>
-    await Promise.all(backends.map(async (backend, index) => await (await backend.handle(charge(index))).json()))
-  const paid = { status: 'succeeded', amount: 5000 }
+    const backends = [shop.payments, ...[1, 2, 3].map(() => shop.newBackend({ journal: journalOf() }))]
+    const charge = (index: number): Request =>
+      new Request('https://shop.example/billing/charges', {
+        method: 'POST',
+        headers: { 'content-type': 'application/json', 'idempotency-key': `k${index}` },
+        body: JSON.stringify({ ...order, ...chairs, paymentMethod: shop.stripe.token('pm_card_visa') }),
+      })
+    const press = async (): Promise<unknown[]> =>
+      await Promise.all(backends.map(async (backend, index) => await (await backend.handle(charge(index))).json()))
+    const paid = { status: 'succeeded', amount: 5000 }
 
-  expect(await press()).toMatchObject([paid, paid, paid, paid])
+    expect(await press()).toMatchObject([paid, paid, paid, paid])
 
-  for (const backend of backends) backend.start()
-  await expect.poll(async () => (await pool.query('SELECT id FROM parcels')).rows).toEqual([{ id: 'order-991' }])
-  expect(await press()).toMatchObject([paid, paid, paid, paid])
-  expect((await pool.query('SELECT id FROM parcels')).rows).toHaveLength(1)
-  expect(shop.stripe.ledger.charges).toHaveLength(1)
-  await Promise.all(backends.map(async (backend) => await backend.close()))
-})
+    for (const backend of backends) backend.start()
+    await expect.poll(async () => (await pool.query('SELECT id FROM parcels')).rows).toEqual([{ id: 'order-991' }])
+    expect(await press()).toMatchObject([paid, paid, paid, paid])
+    expect((await pool.query('SELECT id FROM parcels')).rows).toHaveLength(1)
+    expect(shop.stripe.ledger.charges).toHaveLength(1)
+    await Promise.all(backends.map(async (backend) => await backend.close()))
+  },
+)
 
 test('three backends create one refund, and onRefundFailed commits once', async () => {
   await pool.query('CREATE TABLE debts (id text)')

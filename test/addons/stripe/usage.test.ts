@@ -91,7 +91,7 @@ describe('retries of a meter event', () => {
     expect(stripe.ledger.usage).toMatchObject([{ eventName: 'exports', customer: 'cus_1', value: 1 }])
   })
 
-  test('counts each background event once after a 429', async () => {
+  test('counts each background event once after a 429', { tags: 'full' }, async () => {
     const { stripe, billing } = setUp([status(429, { times: 1 })])
     billing.start()
 

@@ -45,6 +45,7 @@ const ROWS_OF_RUN = ALERT_NAMES.flatMap((alert) =>
 
 test.for(ROWS_OF_RUN.map((row) => [row.steps[0]?.alert, row.name, row] as const))(
   '%s: %s',
+  { tags: 'full' },
   async ([, , row], { skip }) => {
     skip(POSTGRES_ROWS.includes(row) && lacksPostgres(`${import.meta.dirname}/postgres.ts`))
     const app = await row.open()

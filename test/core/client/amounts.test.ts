@@ -401,7 +401,7 @@ test.each([
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
-test('rejects a large Buffer or array without reading its items', async () => {
+test('rejects a large Buffer or array without reading its items', { tags: 'full' }, async () => {
   const { billing } = setUp()
   const read = vi.fn<() => number>(() => 0)
   const file = Object.assign(Buffer.alloc(2_000_000), { toJSON: read })

@@ -137,7 +137,7 @@ test('unsubscribes each subscription separately, even for the same listener', as
   expect(heard).toBe(3)
 })
 
-test('events contain no body, credentials, operation ID, scope or URL', async () => {
+test('events contain no body, credentials, operation ID, scope or URL', { tags: 'full', timeout: 30_000 }, async () => {
   const secrets = [
     'secret-token',
     'operation-secret',
@@ -209,7 +209,7 @@ test('events contain no body, credentials, operation ID, scope or URL', async ()
   expect(told).not.toContain('987654321012')
   expect(world.fakeApi.ledger.duplicates()).toEqual([])
   expect(world.fakeApi.ledger.summary().keysWithOtherBytes).toBe(0)
-}, 30_000)
+})
 
 test('errors and outcomes contain no credentials, and errors no body', async () => {
   const world = setUp({ client: { credentials: { authorization: 'Bearer secret-token' } } })

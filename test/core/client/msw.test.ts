@@ -5,6 +5,7 @@ import { handlers } from 'billonce/testing/msw'
 import { setupServer } from 'msw/node'
 import { afterAll, afterEach, beforeAll, expect, test } from 'vitest'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { BASE_URL, coffee, SCOPE } from '../../support/world.ts'
 
 const fakeApi = createFakeApi()
@@ -22,7 +23,7 @@ beforeAll(() => server.listen({ onUnhandledFrame: 'error' }))
 afterEach(() => fakeApi.reset())
 afterAll(() => server.close())
 
-test('charges, records usage and consumes credits through msw', async () => {
+test('charges, records usage and consumes credits through msw', { tags: 'full' }, async () => {
   const outcomes = [
     await billing.charge(coffee, { operationId: 'msw-1' }),
     await billing.recordUsage({ meter: 'm', quantity: 1 }, { operationId: 'msw-1' }),
@@ -32,15 +33,17 @@ test('charges, records usage and consumes credits through msw', async () => {
   expect(fakeApi.ledger.effects.map((effect) => effect.kind)).toEqual(['charge', 'usage', 'credits'])
 })
 
-test.each([
-  ['lost', loseResponse({ attempt: 1 })],
-  ['reset', resetBefore({ attempt: 1 })],
-  ['cut', cutBody({ attempt: 1 })],
-  ['cut off between chunks', cutBody({ attempt: 1, framing: 'chunked' })],
-  ['a 502 after the effect', status(502, { attempt: 1, afterEffect: true })],
-  ['silence', stall({ attempt: 1 })],
-  ['stalled after the headers', stall({ attempt: 1, after: 'headers' })],
-])('retries and charges once if the response is %s', async (what, fault) => {
+test.each(
+  casesOfRun([
+    ['lost', loseResponse({ attempt: 1 })],
+    ['reset', resetBefore({ attempt: 1 })],
+    ['cut', cutBody({ attempt: 1 })],
+    ['cut off between chunks', cutBody({ attempt: 1, framing: 'chunked' })],
+    ['a 502 after the effect', status(502, { attempt: 1, afterEffect: true })],
+    ['silence', stall({ attempt: 1 })],
+    ['stalled after the headers', stall({ attempt: 1, after: 'headers' })],
+  ]),
+)('retries and charges once if the response is %s', async (what, fault) => {
   fakeApi.faults.add(fault)
   const outcome = await billing.charge(coffee, { operationId: `msw-${what}` })
   expect(outcome).toMatchObject({ status: 'succeeded', attempts: 2 })

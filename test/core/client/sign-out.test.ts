@@ -259,7 +259,7 @@ describe('a write that waits for its backoff', () => {
     expect(listSent(), 'the test of the network').toHaveLength(1)
   })
 
-  test('does not delay a sign-out in airplane mode', async () => {
+  test('does not delay a sign-out in airplane mode', { tags: 'full' }, async () => {
     const { billing, fakeApi } = await failOnce(status(500), 200)
     fakeApi.faults.add(loseRequest())
     Object.assign(navigator, { onLine: false })

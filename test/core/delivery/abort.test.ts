@@ -168,7 +168,7 @@ test.each([0, 1, 5, 30])(
   },
 )
 
-test('retrying an aborted call charges exactly once, regardless of timing', async () => {
+test('retrying an aborted call charges exactly once, regardless of timing', { tags: 'full' }, async () => {
   for (let abortAtMs = 0; abortAtMs <= 30; abortAtMs += 1) {
     for (const waitMs of [0, 1, 3, 7]) {
       const { billing, fakeApi } = setUp({ journal: slowJournal(memoryJournal(), 3) })

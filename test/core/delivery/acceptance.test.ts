@@ -17,7 +17,7 @@ describe('a server that accepts usage for only one day (acceptanceMs)', () => {
   const job = { operationId: 'export:job-7' }
   const usageRef = { kind: 'usage', ...job }
 
-  test('cancels pending usage as too-late when the day is over', async () => {
+  test('cancels pending usage as too-late when the day is over', { tags: 'full' }, async () => {
     const { billing, fakeApi, events } = setUp({
       client: { dialect },
       fakeApi: { faults: [status(429, { headers: { 'retry-after': '3600' } })] },

@@ -154,7 +154,7 @@ describe('after a process crashes, the next one', () => {
     expect(world.fakeApi.ledger.requests).toHaveLength(1)
   })
 
-  test('charges once if it repeats the call instead of calling resume()', async () => {
+  test('charges once if it repeats the call instead of calling resume()', { tags: 'full' }, async () => {
     for (const crashPoint of listCrashPoints()) {
       const world = createWorld([loseResponse({ attempt: 1 })])
       const { billing, kill } = startCrashableClient(world, {}, crashPoint)
@@ -177,7 +177,7 @@ describe('after a process crashes, the next one', () => {
     }
   })
 
-  test('charges once, at whichever step of three attempts the crash happened', async () => {
+  test('charges once, at whichever step of three attempts the crash happened', { tags: 'full' }, async () => {
     // Many crash points are never reached, such as a sixth request.
     const minCrashes = 13
     let crashes = 0

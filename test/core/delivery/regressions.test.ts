@@ -132,7 +132,7 @@ test('an operation with a shared ID stays unknown once its key has expired, beca
   expect(world.fakeApi.ledger.requests).toHaveLength(0)
 })
 
-test('a Retry-After of one day does not make usage miss its deadline', async () => {
+test('a Retry-After of one day does not make usage miss its deadline', { tags: 'full' }, async () => {
   const { billing, fakeApi } = setUp({
     fakeApi: { faults: [status(429, { attempt: 1, headers: { 'Retry-After': '86400' } })] },
   })

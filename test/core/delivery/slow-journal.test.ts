@@ -108,7 +108,7 @@ test('all clients honor a Retry-After that one of them received', async () => {
   expect(third - second).toBeGreaterThanOrEqual(60_000)
 })
 
-test('a caller that joins a running call gets its own retry, regardless of timing', async () => {
+test('a caller that joins a running call gets its own retry, regardless of timing', { tags: 'full' }, async () => {
   const left: number[] = []
 
   for (let ticks = 0; ticks < 100; ticks += 1) {

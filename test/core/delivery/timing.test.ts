@@ -53,7 +53,7 @@ describe('Retry-After', () => {
     },
   )
 
-  test('delays background delivery by at most a quarter of the key window', async () => {
+  test('delays background delivery by at most a quarter of the key window', { tags: 'full' }, async () => {
     const { billing, anotherClient, fakeApi } = setUp({
       fakeApi: { faults: [status(503, { attempt: 1, headers: { 'Retry-After': '9999999999' } })] },
     })

@@ -3,6 +3,7 @@ import { standard } from 'billonce'
 import type { BillingClient, StandardLookUp } from 'billonce'
 import { describe, expect, onTestFinished, test } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/util/time.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { advanceTime, coffee, settled, setUp, virtualTime } from '../../support/world.ts'
 
 virtualTime()
@@ -51,11 +52,13 @@ describe.each([
     expect(results).toEqual([result])
   })
 
-  test.each([
-    ['finds nothing', async () => Response.json({ error: { code: 'not_found' } }, { status: 404 })],
-    ['fails', () => Promise.reject(new TypeError('fetch failed'))],
-    ['hangs', () => new Promise<Response>(() => {})],
-  ])('stays open, and is retried, if the look-up %s', async (_, respond) => {
+  test.each(
+    casesOfRun([
+      ['finds nothing', async () => Response.json({ error: { code: 'not_found' } }, { status: 404 })],
+      ['fails', () => Promise.reject(new TypeError('fetch failed'))],
+      ['hangs', () => new Promise<Response>(() => {})],
+    ]),
+  )('stays open, and is retried, if the look-up %s', async (_, respond) => {
     const { billing, results, server } = openShop(respond)
 
     await settled(buy(billing))

@@ -36,6 +36,7 @@ const refusals = (results: readonly PromiseSettledResult<unknown>[]): unknown[] 
 describe('a server that accepts connections and never responds', () => {
   test.each(casesOfRun(['with', 'without']))(
     '%s start(): keeps few requests open, and delivers everything once the server responds',
+    { tags: 'full' },
     async (how) => {
       let isSilent = true
       let open = 0
@@ -68,24 +69,28 @@ describe('a server that accepts connections and never responds', () => {
   )
 })
 
-test('sends a burst of background calls concurrently without start(), and then stops polling', async () => {
-  let lists = 0
-  const journal = interceptJournal(memoryJournal(), (call, run) => {
-    if (call.method === 'listDeliverable') lists += 1
-    return run()
-  })
-  const { billing, fakeApi } = setUp({ journal, fakeApi: { latencyMs: 100 } })
+test(
+  'sends a burst of background calls concurrently without start(), and then stops polling',
+  { tags: 'full' },
+  async () => {
+    let lists = 0
+    const journal = interceptJournal(memoryJournal(), (call, run) => {
+      if (call.method === 'listDeliverable') lists += 1
+      return run()
+    })
+    const { billing, fakeApi } = setUp({ journal, fakeApi: { latencyMs: 100 } })
 
-  await queue(billing, 1, 200)
-  // Eight at a time would take 2.5 s, but concurrency starts lower.
-  await advanceTime(5000)
-  expect(fakeApi.ledger.effects).toHaveLength(200)
+    await queue(billing, 1, 200)
+    // Eight at a time would take 2.5 s, but concurrency starts lower.
+    await advanceTime(5000)
+    expect(fakeApi.ledger.effects).toHaveLength(200)
 
-  await advanceTime(60_000)
-  const listed = lists
-  await advanceTime(600_000)
-  expect(lists).toBe(listed)
-})
+    await advanceTime(60_000)
+    const listed = lists
+    await advanceTime(600_000)
+    expect(lists).toBe(listed)
+  },
+)
 
 test.each(casesOfRun([1, 5]))(
   'does not treat a failure rate of %i percent as an outage',
@@ -166,7 +171,7 @@ describe('maxBacklog', () => {
     expect(refusals(await queue(billing, 21, 30))).toHaveLength(8)
   })
 
-  test('does not count the journal on every call', async () => {
+  test('does not count the journal on every call', { tags: 'full' }, async () => {
     let counts = 0
     const journal = interceptJournal(memoryJournal(), (call, run) => {
       if (call.method === 'countOpen') counts += 1

@@ -137,6 +137,7 @@ function* partsOf(value: unknown, way: readonly string[] = []): Generator<readon
 
 test.each(casesOfRun(['pending', 'unknown', 'rejected'] as const))(
   'corrupting any field of a %s entry never causes an untyped error',
+  { tags: 'full', timeout: 60_000 },
   async (state) => {
     const rejection = { kind: 'not-applied', status: 0, behindKey: true } as const
     const entry: JournalEntry = {
@@ -176,5 +177,4 @@ test.each(casesOfRun(['pending', 'unknown', 'rejected'] as const))(
       }
     }
   },
-  60_000,
 )

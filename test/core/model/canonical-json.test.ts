@@ -316,7 +316,7 @@ describe('lossless JSON parsing', () => {
     expect(parseReceived(text)).toBeUndefined()
   })
 
-  test('parses a 12 MB document', () => {
+  test('parses a 12 MB document', { tags: 'full' }, () => {
     const value = { id: 'ch_1', note: 'x'.repeat(12_000_000) }
     expect(parseReceived(JSON.stringify(value)) !== undefined).toBe(true)
   })

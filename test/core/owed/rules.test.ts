@@ -51,16 +51,20 @@ describe('a healthy call', () => {
     return calls
   }
 
-  test.runIf(hasReleases()).each([false, true])('costs no more than in 0.23.0 (queued: %s)', async (background) => {
-    vi.useRealTimers()
-    const previous = await loadRelease<typeof Billonce>('0.23.0', 'billonce')
-    vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'Date', 'performance'] })
+  test.runIf(hasReleases()).each([false, true])(
+    'costs no more than in 0.23.0 (queued: %s)',
+    { tags: 'full' },
+    async (background) => {
+      vi.useRealTimers()
+      const previous = await loadRelease<typeof Billonce>('0.23.0', 'billonce')
+      vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout', 'Date', 'performance'] })
 
-    const before = await trace(previous.createBillingClient, {}, background)
+      const before = await trace(previous.createBillingClient, {}, background)
 
-    expect(before).toContain('request')
-    expect(await trace(createBillingClient, { isOwed: () => true }, background)).toEqual(before)
-  })
+      expect(before).toContain('request')
+      expect(await trace(createBillingClient, { isOwed: () => true }, background)).toEqual(before)
+    },
+  )
 
   test('is not asked about while its caller waits, even with slow credentials', async () => {
     const credentials = async () => {
@@ -186,7 +190,7 @@ describe('a charge that it has canceled', () => {
     expect(ledger.effects).toHaveLength(1)
   })
 
-  test.runIf(hasReleases())('is read by 0.23.0, which does not send it', async () => {
+  test.runIf(hasReleases())('is read by 0.23.0, which does not send it', { tags: 'full' }, async () => {
     const { journal, fakeApi, ledger } = await cancelSecondCard()
     const sent = ledger.requests.length
     vi.useRealTimers()
@@ -239,7 +243,7 @@ describe('without an answer', () => {
     expect(vi.mocked(console.warn).mock.calls).toEqual([['billonce: a charge is waiting. isOwed threw: ReplicaError.']])
   })
 
-  test('a function that hangs does not hold up usage behind 200 charges', async () => {
+  test('a function that hangs does not hold up usage behind 200 charges', { tags: 'full' }, async () => {
     const { billing, isOwed, ledger } = setUpOwed()
     isOwed.mockImplementation(never)
     billing.start()
@@ -320,7 +324,7 @@ describe('a process without the option', () => {
     expect(await settled(without.resume())).toMatchObject({ succeeded: 1 })
   })
 
-  test('sends its own charges and all usage, however many charges it has to leave', async () => {
+  test('sends its own charges and all usage, however many charges it has to leave', { tags: 'full' }, async () => {
     const { anotherClient, billing, fakeApi, ledger } = setUpOwed([status(429)])
     for (let index = 0; index < 200; index += 1)
       await billing.charge(coffee, { ...queued, operationId: `left-${index}` })

@@ -42,7 +42,7 @@ async function setUp({ scopes = 1, charges = 100, hasUsage = false }, isOwed: Is
   return { tenants, fakeApi, ledger: fakeApi.ledger }
 }
 
-test.each([1, 10])('a pass over %i scopes outlasts a stall of 12 seconds', async (scopes) => {
+test.each([1, 10])('a pass over %i scopes outlasts a stall of 12 seconds', { tags: 'full' }, async (scopes) => {
   let stallsAtMs = Infinity
   const { tenants, ledger } = await setUp({ scopes }, () => {
     const leftMs = stallsAtMs + 12_000 - Date.now()
@@ -55,7 +55,7 @@ test.each([1, 10])('a pass over %i scopes outlasts a stall of 12 seconds', async
   expect(ledger.effects).toHaveLength(100)
 })
 
-test('one invoice whose query is always slow costs only itself', async () => {
+test('one invoice whose query is always slow costs only itself', { tags: 'full' }, async () => {
   const { tenants, ledger } = await setUp({ charges: 300 }, ({ operationId }) =>
     wait(operationId === 'in-5' ? 15_000 : 5),
   )
@@ -78,28 +78,36 @@ test.each(
     { scopes: 50, charges: 300, queryMs: 500 },
     { scopes: 200, charges: 800, queryMs: 1000 },
   ].slice(0, isFull ? 2 : 1),
-)('$scopes tenants do not flood a pool of ten with queries of $queryMs ms', async ({ queryMs, ...backlog }) => {
-  const withConnection = createPool(10)
-  const isOwed = vi.fn(() => withConnection(() => wait(queryMs)).then(() => true))
-  const { tenants, ledger } = await setUp(backlog, isOwed)
+)(
+  '$scopes tenants do not flood a pool of ten with queries of $queryMs ms',
+  { tags: 'full' },
+  async ({ queryMs, ...backlog }) => {
+    const withConnection = createPool(10)
+    const isOwed = vi.fn(() => withConnection(() => wait(queryMs)).then(() => true))
+    const { tenants, ledger } = await setUp(backlog, isOwed)
 
-  await settled(tenants.resume())
+    await settled(tenants.resume())
 
-  expect(ledger.effects).toHaveLength(backlog.charges)
-  expect(isOwed).toHaveBeenCalledTimes(backlog.charges)
-})
+    expect(ledger.effects).toHaveLength(backlog.charges)
+    expect(isOwed).toHaveBeenCalledTimes(backlog.charges)
+  },
+)
 
-test('a function that hangs for 100 tenants holds up their usage for only a few seconds', async () => {
-  const { tenants, ledger } = await setUp({ scopes: 100, charges: 400, hasUsage: true }, never)
+test(
+  'a function that hangs for 100 tenants holds up their usage for only a few seconds',
+  { tags: 'full' },
+  async () => {
+    const { tenants, ledger } = await setUp({ scopes: 100, charges: 400, hasUsage: true }, never)
 
-  const resuming = tenants.resume()
-  await advanceTime(6000)
+    const resuming = tenants.resume()
+    await advanceTime(6000)
 
-  expect(ledger.effects).toHaveLength(100)
-  await settled(resuming)
-})
+    expect(ledger.effects).toHaveLength(100)
+    await settled(resuming)
+  },
+)
 
-test('a function that hangs for a third of the tenants holds up no other tenant', async () => {
+test('a function that hangs for a third of the tenants holds up no other tenant', { tags: 'full' }, async () => {
   const { tenants, ledger } = await setUp({ scopes: 150, charges: 1200, hasUsage: true }, ({ scope }) =>
     Number(scope.slice('org_'.length)) % 3 === 0 ? never() : wait(5),
   )
@@ -111,7 +119,7 @@ test('a function that hangs for a third of the tenants holds up no other tenant'
   await settled(resuming)
 })
 
-test("a call's retry does not wait behind the questions of a pass", async () => {
+test("a call's retry does not wait behind the questions of a pass", { tags: 'full' }, async () => {
   const isOwed = vi.fn<IsOwed>(({ scope }) => wait(scope === 'shop' ? 5 : 2500))
   const { tenants, fakeApi } = await setUp({ scopes: 40, charges: 320 }, isOwed)
   const charge = () => tenants.client('shop').charge(coffee, { operationId: 'order-1' })

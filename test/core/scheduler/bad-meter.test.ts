@@ -39,7 +39,7 @@ function startWorker(isBad: (usage: Usage) => boolean) {
   }
 }
 
-test('bills a steady flow within a minute beside a meter that is over its quota', async () => {
+test('bills a steady flow within a minute beside a meter that is over its quota', { tags: 'full' }, async () => {
   const worker = startWorker(({ meter }) => meter === 'tokens')
 
   for (let n = 0; n < 600; n += 1) {
@@ -58,6 +58,7 @@ test.each([
   { good: 200, minutes: 70 },
 ])(
   'bills $good of 600 queued events within $minutes minutes if the others are over quota',
+  { tags: 'full' },
   async ({ good, minutes }) => {
     const worker = startWorker(({ meter }) => meter === 'tokens')
 

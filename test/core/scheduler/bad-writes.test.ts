@@ -70,7 +70,7 @@ describe('with start()', () => {
     expect(fakeApi.ledger.effects).toHaveLength(20)
   })
 
-  test('sends a good write that follows a burst of bad ones', async () => {
+  test('sends a good write that follows a burst of bad ones', { tags: 'full' }, async () => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(502, isBroken)] } })
     billing.start()
     await record(billing, 'broken', 200, true)
@@ -183,10 +183,12 @@ describe('with start()', () => {
 })
 
 describe('a cron job', () => {
-  test.each([
-    ['get a 500', status(500, isBroken)],
-    ['hang', stall(isBroken)],
-  ])('with time for the new writes sends them ahead of old ones that %s', async (_name, fault) => {
+  test.each(
+    casesOfRun([
+      ['get a 500', status(500, isBroken)],
+      ['hang', stall(isBroken)],
+    ]),
+  )('with time for the new writes sends them ahead of old ones that %s', async (_name, fault) => {
     const world = setUp({ fakeApi: { latencyMs: 500, faults: [fault] } })
     await leave(world, unreachable, 'broken', 100)
     await leave(world, signedOut, 'good', 24)
@@ -241,20 +243,24 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
     return { billing, client, provider, ledger: world.fakeApi.ledger }
   }
 
-  test('asks once in every poll for all entries, and sends them at the first poll that finds a key', async () => {
-    const { billing, ledger, provider } = await setUpBacklog()
-    billing.start()
+  test(
+    'asks once in every poll for all entries, and sends them at the first poll that finds a key',
+    { tags: 'full' },
+    async () => {
+      const { billing, ledger, provider } = await setUpBacklog()
+      billing.start()
 
-    await advanceTime(HOUR_MS)
-    provider.calls = 0
-    await advanceTime(10 * MINUTE_MS)
-    expect(provider.calls).toBe(20)
+      await advanceTime(HOUR_MS)
+      provider.calls = 0
+      await advanceTime(10 * MINUTE_MS)
+      expect(provider.calls).toBe(20)
 
-    provider.hasKey = true
-    await advanceTime(31_000)
-    expect(ledger.effects).toHaveLength(100)
-    await settled(billing.close())
-  })
+      provider.hasKey = true
+      await advanceTime(31_000)
+      expect(ledger.effects).toHaveLength(100)
+      await settled(billing.close())
+    },
+  )
 
   test.each(casesOfRun([true, false]))(
     'sends them as soon as a new write finds a key (background: %s)',
@@ -312,7 +318,7 @@ describe('a long backlog that another process changes', () => {
       ['a reopened entry at the next poll', 'old', false, 32_000],
       ['a reopened entry within an hour if the count is the same', 'old', true, HOUR_MS],
     ]),
-  )('shows %s', async (_, operationId, cancelsOne, ms) => {
+  )('shows %s', { tags: 'full' }, async (_, operationId, cancelsOne, ms) => {
     const { other, ledger } = await setUpBacklog()
     if (cancelsOne) await settled(other.cancel({ kind: 'usage', operationId: `job-${jobs}` }))
     await settled(other.recordUsage(usage, { operationId, reopen: true }))

@@ -24,7 +24,7 @@ function startWorker(isBroken: (body: string) => boolean) {
   }
 }
 
-test('charges are billed within five minutes while the usage route is down', async () => {
+test('charges are billed within five minutes while the usage route is down', { tags: 'full' }, async () => {
   const worker = startWorker((body) => body.includes('pages'))
 
   for (let n = 1; n <= 600; n += 1) {

@@ -3,6 +3,7 @@ import { createBillingClient, memoryJournal, standard } from 'billonce'
 import { createTenants } from 'billonce/tenants'
 import { describe, expect, test, vi } from 'vitest'
 import { MINUTE_MS } from '../../../src/core/util/time.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { BASE_URL, virtualTime } from '../../support/world.ts'
 import { slowJournal } from '../delivery/fault-injection.ts'
 
@@ -78,17 +79,21 @@ describe.each<Runner>(['resume', 'start'])('tenants.%s()', (runner) => {
     { when: 'the server hangs', fault: hang, journalMs: 0 },
     { when: 'the server hangs, with a distant journal', fault: hang, journalMs: 20 },
     { when: 'a gateway times out', fault: timeOutAtGateway, journalMs: 0 },
-  ])('loses at most 15 of 400 writes without a key in two minutes if $when', async ({ fault, journalMs }) => {
-    const { server, store, run } = setUp({ fault, journalMs })
-    await store(listScopes(200, 'bad'), 2)
+  ])(
+    'loses at most 15 of 400 writes without a key in two minutes if $when',
+    { tags: 'full' },
+    async ({ fault, journalMs }) => {
+      const { server, store, run } = setUp({ fault, journalMs })
+      await store(listScopes(200, 'bad'), 2)
 
-    await run(runner, 2 * MINUTE_MS)
-    server.fault = undefined
-    await run('resume', MINUTE_MS)
+      await run(runner, 2 * MINUTE_MS)
+      server.fault = undefined
+      await run('resume', MINUTE_MS)
 
-    expect(server.failed).toBeLessThanOrEqual(15)
-    expect(server.billedAtMs).toHaveLength(400 - server.failed)
-  })
+      expect(server.failed).toBeLessThanOrEqual(15)
+      expect(server.billedAtMs).toHaveLength(400 - server.failed)
+    },
+  )
 
   test('does not hold back writes that have a key', async () => {
     const { server, store, run } = setUp({ hasKeys: true })
@@ -99,7 +104,7 @@ describe.each<Runner>(['resume', 'start'])('tenants.%s()', (runner) => {
     expect(server.failed).toBe(40)
   })
 
-  test('sends a healthy backlog at most a tenth slower without keys than with them', async () => {
+  test('sends a healthy backlog at most a tenth slower without keys than with them', { tags: 'full' }, async () => {
     const measureMs = async (hasKeys: boolean): Promise<number> => {
       const { server, store, run } = setUp({ hasKeys })
       await store(listScopes(200), 2)
@@ -111,10 +116,12 @@ describe.each<Runner>(['resume', 'start'])('tenants.%s()', (runner) => {
     expect(await measureMs(false)).toBeLessThan(1.1 * (await measureMs(true)))
   })
 
-  test.each([
-    { hanging: 5, maxMs: { resume: 5000, start: 5000 } },
-    { hanging: 10, maxMs: { resume: 35_000, start: 3.5 * MINUTE_MS } },
-  ])('bounds the delay behind $hanging tenants that hang', async ({ hanging, maxMs }) => {
+  test.each(
+    casesOfRun([
+      { hanging: 5, maxMs: { resume: 5000, start: 5000 } },
+      { hanging: 10, maxMs: { resume: 35_000, start: 3.5 * MINUTE_MS } },
+    ]),
+  )('bounds the delay behind $hanging tenants that hang', async ({ hanging, maxMs }) => {
     const { server, store, run } = setUp()
     await store(listScopes(hanging, 'bad'), 2)
     await store(listScopes(40), 2)
@@ -125,7 +132,7 @@ describe.each<Runner>(['resume', 'start'])('tenants.%s()', (runner) => {
     expect(ms).toBeLessThan(maxMs[runner])
   })
 
-  test('bills a backlog at full speed beside 50 tenants that are rate-limited', async () => {
+  test('bills a backlog at full speed beside 50 tenants that are rate-limited', { tags: 'full' }, async () => {
     const { server, store, run } = setUp({ fault: limitRate })
     await store(listScopes(50, 'bad'), 4)
     await store(['shop'], 300)
@@ -137,17 +144,21 @@ describe.each<Runner>(['resume', 'start'])('tenants.%s()', (runner) => {
   })
 })
 
-test('a pass bills a backlog within 30 seconds behind 50 tenants whose credentials hang', async () => {
-  const { server, store, run } = setUp({ hasHangingCredentials: true })
-  await store(listScopes(50, 'bad'), 2)
-  await store(['shop'], 300)
+test(
+  'a pass bills a backlog within 30 seconds behind 50 tenants whose credentials hang',
+  { tags: 'full' },
+  async () => {
+    const { server, store, run } = setUp({ hasHangingCredentials: true })
+    await store(listScopes(50, 'bad'), 2)
+    await store(['shop'], 300)
 
-  await run('resume', 30_000)
+    await run('resume', 30_000)
 
-  expect(server.billedAtMs).toHaveLength(300)
-})
+    expect(server.billedAtMs).toHaveLength(300)
+  },
+)
 
-test('sends the background writes that 200 tenants make at once within two seconds', async () => {
+test('sends the background writes that 200 tenants make at once within two seconds', { tags: 'full' }, async () => {
   const { server, openTenants } = setUp()
   const tenants = openTenants()
 

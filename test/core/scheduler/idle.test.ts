@@ -126,7 +126,7 @@ test('an entry whose updates always hit a version conflict does not block the ot
   })
 })
 
-test('setting the clock back does not stall the backlog', async () => {
+test('setting the clock back does not stall the backlog', { tags: 'full' }, async () => {
   await inPage(async (page) => {
     const world = setUp({ fakeApi: { faults: [status(503)] } })
     await leaveCharges(world, page)

@@ -72,7 +72,7 @@ describe.for(casesOfRun(['clients', 'tenants'] as const))('%s on one journal', (
       ['timeout', hang],
       ['unavailable', refuse],
     ] as const),
-  )('log each outage once, and deliver afterwards (%s)', async ([name, fault]) => {
+  )('log each outage once, and deliver afterwards (%s)', { tags: 'full' }, async ([name, fault]) => {
     const { fakeApi, runFor } = await setUpWorker(kind)
     const line = expect.stringContaining(`cannot read its journal (${name})`)
 
@@ -88,7 +88,7 @@ describe.for(casesOfRun(['clients', 'tenants'] as const))('%s on one journal', (
     expect(lines.join()).not.toContain('hunter2')
   })
 
-  test('log nothing for single failed polls', async () => {
+  test('log nothing for single failed polls', { tags: 'full' }, async () => {
     const { runFor } = await setUpWorker(kind)
     for (const _ of [1, 2, 3]) {
       await runFor(0.5, refuse)

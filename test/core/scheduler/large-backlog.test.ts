@@ -1,4 +1,4 @@
-// @module-tag full
+// @module-tag long
 /** A process that could queue a backlog must be able to send it, although the backlog is larger than its heap. */
 import { execFile } from 'node:child_process'
 import { join } from 'node:path'

@@ -243,7 +243,7 @@ describe('a pass ends', () => {
       ['a minute after the last success', (event) => (event > 10 ? reject() : undefined), 10, 70_000],
       ['without waiting for a long Retry-After', (event) => (event > 10 ? reject(429, 61) : undefined), 10, 1000],
     ]),
-  )('%s', async (_, limit, succeeded, maxMs) => {
+  )('%s', { tags: 'full' }, async (_, limit, succeeded, maxMs) => {
     const { open, store } = setUpServer(limit)
     await store(100)
     const summary = await measure(open().resume())
@@ -268,7 +268,7 @@ describe('a pass ends', () => {
     },
   )
 
-  test('soon in a maintenance, also that of retryAll', async () => {
+  test('soon in a maintenance, also that of retryAll', { tags: 'full' }, async () => {
     const { open, server, store } = setUpServer(() => Response.json({ error: { code: 'no_meter' } }, { status: 400 }))
     await store(100)
     await settled(open().resume())
@@ -278,10 +278,12 @@ describe('a pass ends', () => {
     expect(summary.ms).toBeLessThan(2 * MINUTE_MS)
   })
 
-  test.each([
-    [503, 30, 50_000, MINUTE_MS],
-    [503, 30, 200_000, 5 * MINUTE_MS],
-  ])('only after a %i with Retry-After: %i that lasts %i ms, given %i ms', async (status, seconds, ms, deadlineMs) => {
+  test.each(
+    casesOfRun([
+      [503, 30, 50_000, MINUTE_MS],
+      [503, 30, 200_000, 5 * MINUTE_MS],
+    ]),
+  )('only after a %i with Retry-After: %i that lasts %i ms, given %i ms', async (status, seconds, ms, deadlineMs) => {
     const endsAtMs = Date.now() + ms
     const { open, server, store } = setUpServer(() => (Date.now() < endsAtMs ? reject(status, seconds) : undefined))
     await store(30)
@@ -302,7 +304,7 @@ describe('a pass ends', () => {
     expect((await measure(billing.resume())).ms).toBeLessThan(15_000)
   })
 
-  test('only after it has reached the events behind a long run of 429s', async () => {
+  test('only after it has reached the events behind a long run of 429s', { tags: 'full' }, async () => {
     const { open, store } = setUpServer((event) => (event > 5 && event <= 145 ? reject() : undefined))
     await store(150)
     expect(await settled(open().resume({ timeLimitMs: 10_000 }))).toMatchObject({ succeeded: 10 })

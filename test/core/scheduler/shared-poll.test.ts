@@ -71,7 +71,7 @@ test('emits one "left-alone" event for all entries of other scopes, and again on
   expect(counts()).toEqual([2, 3, 0])
 })
 
-test('a wake-up cuts short the backoff of a long outage', async () => {
+test('a wake-up cuts short the backoff of a long outage', { tags: 'full' }, async () => {
   await inPage(async (page) => {
     const { billing, fakeApi } = setUp({ fakeApi: { faults: [status(503)] } })
     billing.start()

@@ -8,7 +8,7 @@ import { createFakeApi, loseResponse, status } from 'billonce/testing'
 import { expect, test } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../../src/core/util/time.ts'
 import { fc } from '../../support/fast-check.ts'
-import { isFull, shareOf } from '../../support/length.ts'
+import { isFull, isLong } from '../../support/length.ts'
 import { BASE_URL, coffee, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createJournalError, interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
@@ -157,11 +157,15 @@ async function play(program: Program): Promise<void> {
   expect(listBilled(), 'billed at most once').toEqual([...new Set(listBilled())])
 }
 
-test('resume() delivers every write whose call began before it, and close() never makes it throw', async () => {
-  const property = fc.asyncProperty(programs, (program) => settled(play(program)))
+test(
+  'resume() delivers every write whose call began before it, and close() never makes it throw',
+  { tags: 'full' },
+  async () => {
+    const property = fc.asyncProperty(programs, (program) => settled(play(program)))
 
-  await fc.assert(property, { numRuns: isFull ? shareOf(10_000) : 25 })
-})
+    await fc.assert(property, { numRuns: isLong ? 10_000 : isFull ? 300 : 25 })
+  },
+)
 
 const troubles = fc.record({
   outage: fc.constantFrom('none', 500, 503, 429, 'ECONNREFUSED', 'ECONNRESET', 'journal'),
@@ -265,5 +269,5 @@ async function playToTheEnd(program: Program, trouble: Trouble): Promise<void> {
 test('deliverAll bills each queued write once, and throws only for a lasting fault', async () => {
   const property = fc.asyncProperty(programs, troubles, (program, trouble) => settled(playToTheEnd(program, trouble)))
 
-  await fc.assert(property, { numRuns: isFull ? shareOf(4000) : 4 })
+  await fc.assert(property, { numRuns: isLong ? 4000 : isFull ? 100 : 4 })
 })

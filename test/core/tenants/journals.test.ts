@@ -66,6 +66,7 @@ function setUp(journal: JournalStore) {
 // Only on Linux can a worker tell that the holder of a lease has died.
 test.runIf(process.platform === 'linux').each(casesOfRun(['SQLite', 'PostgreSQL']))(
   'delivers every tenant of a killed worker on %s',
+  { tags: 'full' },
   async (name) => {
     const path = join(folder, 'killed.sqlite')
     await expect(runProgram('killed-worker.ts', name === 'SQLite' ? path : server.url)).rejects.toMatchObject({
@@ -96,22 +97,26 @@ test.each(['SQLite', 'PostgreSQL'])('two concurrent resume() calls bill each ten
   expect(await options.journal.countOpen()).toEqual([])
 })
 
-test('delivers what another process commits with enqueueIn, and nothing that it rolls back', async () => {
-  const { tenants: worker, fakeApi } = setUp(postgresJournal({ pool, schema: 'outbox', pollMs: 20 }))
-  const { tenants: web } = setUp(postgresJournal({ pool, schema: 'outbox' }))
+test(
+  'delivers what another process commits with enqueueIn, and nothing that it rolls back',
+  { tags: 'full' },
+  async () => {
+    const { tenants: worker, fakeApi } = setUp(postgresJournal({ pool, schema: 'outbox', pollMs: 20 }))
+    const { tenants: web } = setUp(postgresJournal({ pool, schema: 'outbox' }))
 
-  await worker.resume()
-  worker.start()
-  await sleep(200)
-  const transaction = await pool.connect()
-  for (const scope of ['ROLLBACK', 'COMMIT']) {
-    await transaction.query('BEGIN')
-    await enqueueIn(web.client(scope), transaction, 'usage', usage(scope), { operationId: 'job-1' })
-    await transaction.query(scope)
-  }
-  transaction.release()
-  await expect.poll(() => listBilled(fakeApi), WAIT).toEqual(['COMMIT'])
-})
+    await worker.resume()
+    worker.start()
+    await sleep(200)
+    const transaction = await pool.connect()
+    for (const scope of ['ROLLBACK', 'COMMIT']) {
+      await transaction.query('BEGIN')
+      await enqueueIn(web.client(scope), transaction, 'usage', usage(scope), { operationId: 'job-1' })
+      await transaction.query(scope)
+    }
+    transaction.release()
+    await expect.poll(() => listBilled(fakeApi), WAIT).toEqual(['COMMIT'])
+  },
+)
 
 test(
   '500 started clients share one poller on PostgreSQL, which wakes only the scope with an entry',

@@ -34,7 +34,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
   ['by billonce/undici', undiciFetch(), { status: 'deferred', reason: 'not-sent' }],
   ['by Node’s fetch as it is', fetch, { status: 'unknown', delivery: 'continues' }],
 ])('%s', (_way, fetchOfUser, whenDown) => {
-  test.each(['close', 'drop'] as const)(
+  test.each(casesOfRun(['close', 'drop'] as const))(
     'sends consecutive operations over connections that the server ends (%s)',
     async (connections) => {
       await using world = await over(fetchOfUser, [], { connections })

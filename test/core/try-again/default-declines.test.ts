@@ -34,21 +34,25 @@ function actAsBrowser(): void {
   vi.stubGlobal('navigator', { userAgent: 'Mozilla/5.0' })
 }
 
-test.each([undefined, standard()])('sends no second card after a 502 and a decline (%#)', async (dialect) => {
-  const { billing, paid, pay, presented } = setUpShop(502, { dialect })
-  billing.start()
+test.each([undefined, standard()])(
+  'sends no second card after a 502 and a decline (%#)',
+  { tags: 'full' },
+  async (dialect) => {
+    const { billing, paid, pay, presented } = setUpShop(502, { dialect })
+    billing.start()
 
-  expect(await pay('card-1')).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
-  expect(await pay('card-2')).toMatchObject({ status: 'unknown' })
-  await expect(settled(billing.charge(coffee, { operationId: 'order-1', revision: 2 }))).rejects.toThrow(
-    'recordedRefusals',
-  )
-  await advanceTime(DAY_MS)
+    expect(await pay('card-1')).toMatchObject({ status: 'unknown', reason: 'refused-unproven' })
+    expect(await pay('card-2')).toMatchObject({ status: 'unknown' })
+    await expect(settled(billing.charge(coffee, { operationId: 'order-1', revision: 2 }))).rejects.toThrow(
+      'recordedRefusals',
+    )
+    await advanceTime(DAY_MS)
 
-  expect(paid).toEqual(['card-1'])
-  expect(presented.length, 'card networks allow ten attempts a day').toBeLessThanOrEqual(10)
-  expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'unknown' }])
-})
+    expect(paid).toEqual(['card-1'])
+    expect(presented.length, 'card networks allow ten attempts a day').toBeLessThanOrEqual(10)
+    expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'unknown' }])
+  },
+)
 
 test('does not call credits rejected that a 502 has spent', async () => {
   const { billing } = setUpShop(502)

@@ -103,7 +103,7 @@ const SETUPS = (['shared', 'local'] as const).flatMap((operationIds) =>
   SERVERS.map((server) => ({ ...server, operationIds })),
 )
 
-test.each(casesOfRun(SETUPS))('an order is charged once with %j', async (setup) => {
+test.each(casesOfRun(SETUPS))('an order is charged once with %j', { tags: 'full' }, async (setup) => {
   const faults: string[] = []
   const hasThreeSteps = setup.operationIds === 'shared' ? isFull : isLong
 

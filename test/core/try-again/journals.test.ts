@@ -16,7 +16,7 @@ test('the next card pays once in memory', async () => {
   await expectNextCardPaysOnce(() => journal)
 })
 
-test('the next card pays once on an SQLite file', async () => {
+test('the next card pays once on an SQLite file', { tags: 'full' }, async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-try-again-'))
   onTestFinished(() => removeTree(folder))
 

@@ -38,32 +38,36 @@ function connect(version = 'mongoose'): Connection {
 
 for (const version of ['mongoose', 'mongoose-5']) {
   describe(`on ${version}`, { tags: version === 'mongoose' ? [] : ['full'] }, () => {
-    test('bills each call and runs onSettled once, through a lost response and a restart', async () => {
-      const connection = connect(version)
-      const handled: string[] = []
-      const handle = ({ kind }: { kind: string }): void => void handled.push(kind)
-      const { anotherClient, fakeApi } = setUp({
-        fakeApi: { faults: [loseResponse({ attempt: 1 })] },
-        client: { retry: { baseDelayMs: 0 }, onSettled: { charge: handle, usage: handle, credits: handle } },
-      })
+    test(
+      'bills each call and runs onSettled once, through a lost response and a restart',
+      { tags: 'full' },
+      async () => {
+        const connection = connect(version)
+        const handled: string[] = []
+        const handle = ({ kind }: { kind: string }): void => void handled.push(kind)
+        const { anotherClient, fakeApi } = setUp({
+          fakeApi: { faults: [loseResponse({ attempt: 1 })] },
+          client: { retry: { baseDelayMs: 0 }, onSettled: { charge: handle, usage: handle, credits: handle } },
+        })
 
-      for (let run = 0; run < 2; run++) {
-        await using billing = anotherClient({ journal: mongoJournal(connection) })
-        expect((await billing.charge(coffee, order)).status).toBe('succeeded')
-        expect((await billing.recordUsage(usage, order)).status).toBe('succeeded')
-        expect((await billing.consumeCredits({ amount: 4, account: 'acc_1' }, order)).status).toBe('succeeded')
-      }
-      expect(fakeApi.ledger.effects).toHaveLength(3)
-      expect(handled).toEqual(['charge', 'usage', 'credits'])
-    })
+        for (let run = 0; run < 2; run++) {
+          await using billing = anotherClient({ journal: mongoJournal(connection) })
+          expect((await billing.charge(coffee, order)).status).toBe('succeeded')
+          expect((await billing.recordUsage(usage, order)).status).toBe('succeeded')
+          expect((await billing.consumeCredits({ amount: 4, account: 'acc_1' }, order)).status).toBe('succeeded')
+        }
+        expect(fakeApi.ledger.effects).toHaveLength(3)
+        expect(handled).toEqual(['charge', 'usage', 'credits'])
+      },
+    )
 
-    test('with tryAgain, the next card pays once', async () => {
+    test('with tryAgain, the next card pays once', { tags: 'full' }, async () => {
       const connection = connect(version)
 
       await expectNextCardPaysOnce(() => mongoJournal(connection))
     })
 
-    test('a checkout on two servers creates one payment, and ships once', async () => {
+    test('a checkout on two servers creates one payment, and ships once', { tags: 'full' }, async () => {
       const connection = connect(version)
       const provider = new FakeRazorpay()
       const { baseUrl, credentials, fetch } = provider
@@ -103,7 +107,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
       expect(handled).toEqual(['succeeded'])
     })
 
-    test('stripePayments takes another card after a decline, and no third', async () => {
+    test('stripePayments takes another card after a decline, and no third', { tags: 'full' }, async () => {
       const { stripe, payments, newPage, told, errors } = openShop({ journal: mongoJournal(connect(version)) })
       const statuses: string[] = []
 
@@ -115,7 +119,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
       expect({ told, errors }).toEqual({ told: [order.operationId], errors: [] })
     })
 
-    test('tenants deliver the queued writes of every scope', async () => {
+    test('tenants deliver the queued writes of every scope', { tags: 'full' }, async () => {
       const { anotherClient, journal, fakeApi } = setUp({ journal: mongoJournal(connect(version)) })
 
       for (const scope of ['org_1/test', 'org_2/test']) {
@@ -134,7 +138,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
       expect(fakeApi.ledger.effects).toHaveLength(2)
     })
 
-    test('prune removes old usage, and keeps charges and alerts', async () => {
+    test('prune removes old usage, and keeps charges and alerts', { tags: 'full' }, async () => {
       const { billing, anotherClient, fakeApi } = setUp({
         journal: mongoJournal(connect(version)),
         fakeApi: { faults: [wrongReceipt({ when: ({ body }) => body.includes('wrong'), fields: { amount: 1 } })] },

@@ -305,7 +305,7 @@ describe.each([
 })
 
 describe('failures', () => {
-  test('retries a read more often than a driver does', async () => {
+  test('retries a read more often than a driver does', { tags: 'full' }, async () => {
     await store(first)
     await fail(['aggregate'], { errorCode: 6 }, { times: 3 })
     expect(await journal.history(first)).toEqual([first])
@@ -385,7 +385,7 @@ describe('remove', () => {
 })
 
 describe('opening', () => {
-  test('writes no header before the indexes exist, and one for simultaneous calls', async () => {
+  test('writes no header before the indexes exist, and one for simultaneous calls', { tags: 'full' }, async () => {
     await collection.drop()
 
     await fail(['createIndexes'], { errorCode: 13 })
@@ -481,7 +481,7 @@ describe('opening', () => {
     expect(await Promise.allSettled(reads)).toMatchObject(reads.map(() => ({ reason: { fault: 'damaged' } })))
   })
 
-  test('waits for Mongoose to connect, follows a new connection, and leaves it open', async () => {
+  test('waits for Mongoose to connect, follows a new connection, and leaves it open', { tags: 'full' }, async () => {
     const connection = mongoose.createConnection()
     onTestFinished(() => connection.close())
     journal = mongoJournal(connection)

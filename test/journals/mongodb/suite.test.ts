@@ -5,6 +5,7 @@ import { storeSuite } from 'billonce/testing'
 import type { StoreLocation } from 'billonce/testing'
 import type { Connection, Mongoose } from 'mongoose'
 import { afterAll, beforeAll, describe, test } from 'vitest'
+import { casesOfRun } from '../../support/length.ts'
 import { newMongoUrl, startMongod } from '../../support/mongodb.ts'
 import type { MongoServer } from '../../support/mongodb.ts'
 import { testAcceptedAlerts, testCustomerFilter, testLargeEntries, testListingOrder } from '../own-cases.ts'
@@ -36,7 +37,7 @@ for (const [name, options, tags] of [
       // The indexes stay, because creating them takes longer than most cases.
       dispose: async () => void (await getCollection().deleteMany({})),
     })
-    for (const { name: title, run } of storeSuite(createPlace)) test(`${title}`, run)
+    for (const { name: title, run } of casesOfRun(storeSuite(createPlace), 8)) test(`${title}`, run)
     testListingOrder(createPlace)
     testLargeEntries(createPlace)
     testAcceptedAlerts(createPlace)

@@ -7,6 +7,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, test, vi 
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { billonce } from '../../cli/cli.ts'
 import { blocksOf, textOf } from '../../docs/markdown.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { newDatabase } from '../../support/postgres.ts'
 import type { PostgresServer } from '../../support/postgres.ts'
 import { copyNewOperations, expectRepairAdvice, expectSection, RepairShop } from '../../support/repair-shop.ts'
@@ -48,7 +49,7 @@ describe('tables in two schemas', () => {
     expectSection(warning, 'Tables in two schemas')
   }
 
-  test('finishes the new orders, and does not charge a paid one again', async () => {
+  test('finishes the new orders, and does not charge a paid one again', { tags: 'full' }, async () => {
     await shop.pay('paid')
     for (const order of ['waiting-in-both', 'paid-in-new']) await shop.queue(order)
     for (const order of ['new-paid', 'paid-in-new']) await shop.pay(order, open('other'))
@@ -67,22 +68,26 @@ describe('tables in two schemas', () => {
     await shop.expectBilledOnce(['paid', 'waiting-in-both', 'paid-in-new', 'new-paid', 'new-waiting'], ['paid-in-new'])
   })
 
-  test('copies every revision of a new operation, and none of a known one, however often it runs', async () => {
-    const [oldJournal, newJournal] = [open(), open('other')]
-    const known = sampleEntry({ operationId: 'known', state: 'succeeded', namedAtMs: 1000 })
-    await oldJournal.insert(known, [])
-    for (const operationId of ['known', 'new']) {
-      const declined = sampleEntry({ operationId, state: 'rejected' })
-      await newJournal.insert(declined, [])
-      await newJournal.insert(sampleEntry({ operationId, revision: 2 }), [declined])
-    }
+  test(
+    'copies every revision of a new operation, and none of a known one, however often it runs',
+    { tags: 'full' },
+    async () => {
+      const [oldJournal, newJournal] = [open(), open('other')]
+      const known = sampleEntry({ operationId: 'known', state: 'succeeded', namedAtMs: 1000 })
+      await oldJournal.insert(known, [])
+      for (const operationId of ['known', 'new']) {
+        const declined = sampleEntry({ operationId, state: 'rejected' })
+        await newJournal.insert(declined, [])
+        await newJournal.insert(sampleEntry({ operationId, revision: 2 }), [declined])
+      }
 
-    expect(await copyNewOperations(newJournal, oldJournal), 'first run').toHaveLength(2)
-    expect(await copyNewOperations(newJournal, oldJournal), 'second run').toHaveLength(2)
+      expect(await copyNewOperations(newJournal, oldJournal), 'first run').toHaveLength(2)
+      expect(await copyNewOperations(newJournal, oldJournal), 'second run').toHaveLength(2)
 
-    expect(await oldJournal.history(known)).toEqual([known])
-    expect(await oldJournal.history({ ...known, operationId: 'new' })).toHaveLength(2)
-  })
+      expect(await oldJournal.history(known)).toEqual([known])
+      expect(await oldJournal.history({ ...known, operationId: 'new' })).toHaveLength(2)
+    },
+  )
 
   test('the merged inbox repeats no request, and has only unfinished events due', async () => {
     const handled: string[] = []
@@ -128,14 +133,16 @@ describe('tables in two schemas', () => {
   })
 })
 
-test.each([
-  ['schema', 'ALTER SCHEMA billonce RENAME TO other', 'ALTER SCHEMA other RENAME TO billonce'],
-  [
-    'table',
-    'ALTER TABLE billonce.billonce_entries RENAME TO renamed',
-    'ALTER TABLE billonce.renamed RENAME TO billonce_entries',
-  ],
-])('a renamed %s is moved back', async (_name, rename, moveBack) => {
+test.each(
+  casesOfRun([
+    ['schema', 'ALTER SCHEMA billonce RENAME TO other', 'ALTER SCHEMA other RENAME TO billonce'],
+    [
+      'table',
+      'ALTER TABLE billonce.billonce_entries RENAME TO renamed',
+      'ALTER TABLE billonce.renamed RENAME TO billonce_entries',
+    ],
+  ]),
+)('a renamed %s is moved back', async (_name, rename, moveBack) => {
   const running = open()
   await shop.pay('paid', running)
   await shop.queue('waiting')
@@ -148,7 +155,7 @@ test.each([
   await shop.expectBilledOnce(['paid', 'waiting', 'new'])
 })
 
-test('a dropped schema is restored, and its waiting writes are looked up', async () => {
+test('a dropped schema is restored, and its waiting writes are looked up', { tags: 'full' }, async () => {
   const running = open()
   await shop.pay('paid', running)
   for (const order of ['waiting', 'paid-since']) await shop.queue(order)
@@ -175,7 +182,7 @@ describe('the privileges that the error names are sufficient', () => {
     shop = new RepairShop(openRestricted)
   })
 
-  test('to use the tables', async () => {
+  test('to use the tables', { tags: 'full' }, async () => {
     await shop.pay('paid', open())
     await shop.queue('waiting', open())
 

@@ -92,7 +92,7 @@ const place =
 
 const orders = async (): Promise<unknown[]> => (await pool.query('SELECT id FROM orders ORDER BY id')).rows
 
-test('commits the order with its charge, which a running worker sends once', async () => {
+test('commits the order with its charge, which a running worker sends once', { tags: 'full' }, async () => {
   const worker = client()
   const stop = worker.start()
   const billing = client()
@@ -112,7 +112,7 @@ test('commits the order with its charge, which a running worker sends once', asy
   stop()
 })
 
-test('hides the entry and sends nothing until the commit', async () => {
+test('hides the entry and sends nothing until the commit', { tags: 'full' }, async () => {
   const billing = client()
 
   const transaction = await begin()
@@ -281,7 +281,7 @@ describe('enqueueing an existing operation', () => {
     expect(outcome.status).toBe('queued')
   })
 
-  test('reopens a canceled entry only if the transaction commits', async () => {
+  test('reopens a canceled entry only if the transaction commits', { tags: 'full' }, async () => {
     const billing = client()
 
     await billing.charge(coffee, { operationId: 'order-1', background: true, sendBeforeMs: 3_600_000 })
@@ -296,7 +296,7 @@ describe('enqueueing an existing operation', () => {
     expect(await billing.resume()).toMatchObject({ succeeded: 1 })
   })
 
-  test('makes a concurrent transaction wait, and stores one entry', async () => {
+  test('makes a concurrent transaction wait, and stores one entry', { tags: 'full' }, async () => {
     const billing = client()
 
     const [one, two] = [await begin(), await begin()]
@@ -343,7 +343,7 @@ describe('an unusable transaction', () => {
       ['already opened', true],
       ['not opened yet', false],
     ] as const),
-  )('rejects a transaction in another database (journal %s)', async (_, isKnown) => {
+  )('rejects a transaction in another database (journal %s)', { tags: 'full' }, async (_, isKnown) => {
     const name = `other_${schemas}`
 
     await pool.query(`CREATE DATABASE ${name}`)

@@ -131,7 +131,7 @@ describe('after a freeze has killed all ten idle connections', () => {
     expect(work).toHaveBeenCalledTimes(1)
   })
 
-  test("the inbox's first and later requests succeed", async () => {
+  test("the inbox's first and later requests succeed", { tags: 'full' }, async () => {
     const pool = openPool()
     const inbox = createInbox({ pool, schema })
     for (const key of ['first', 'second']) {
@@ -244,6 +244,7 @@ test.each([
 
 test.runIf(findBouncer())(
   "PgBouncer takes the manual's statement_timeout on the role, but none on the pool",
+  { tags: 'full' },
   async () => {
     const printed = blocksOf(textOf('docs/production/postgres.md'), 'sql').find(({ code }) =>
       code.includes('statement_timeout'),

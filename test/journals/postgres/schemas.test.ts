@@ -200,7 +200,7 @@ describe('the command line', () => {
     expect(stderr).toContain('needs a PostgreSQL database')
   })
 
-  test('after move-tables, a process without the schema option does not start empty', async () => {
+  test('after move-tables, a process without the schema option does not start empty', { tags: 'full' }, async () => {
     await write()
     await receive()
     await grant()

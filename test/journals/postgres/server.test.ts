@@ -209,26 +209,31 @@ describe('tables and migration', () => {
     expect(await faultOf(store.insert(order(2), []))).toBe('unavailable')
   })
 
-  test.skipIf(!isOurServer)('rejects a server with fsync off unless allowFsyncOff is set', async () => {
-    await admin.query('ALTER SYSTEM SET fsync = off')
+  test.skipIf(!isOurServer)(
+    'rejects a server with fsync off unless allowFsyncOff is set',
+    { tags: 'full' },
+    async () => {
+      await admin.query('ALTER SYSTEM SET fsync = off')
 
-    await admin.query('SELECT pg_reload_conf()')
-    try {
-      await vi.waitFor(async () => expect(await rowsOf('SHOW fsync')).toEqual([{ fsync: 'off' }]), PATIENCE)
-      expect(await faultOf(journal().countOpen())).toBe('unavailable')
-      const store = journal({ allowFsyncOff: true })
-      expect(await store.countOpen()).toEqual([])
-      expect(store.durable).toBe(false)
-    } finally {
-      await admin.query('ALTER SYSTEM RESET fsync')
       await admin.query('SELECT pg_reload_conf()')
-    }
-  })
+      try {
+        await vi.waitFor(async () => expect(await rowsOf('SHOW fsync')).toEqual([{ fsync: 'off' }]), PATIENCE)
+        expect(await faultOf(journal().countOpen())).toBe('unavailable')
+        const store = journal({ allowFsyncOff: true })
+        expect(await store.countOpen()).toEqual([])
+        expect(store.durable).toBe(false)
+      } finally {
+        await admin.query('ALTER SYSTEM RESET fsync')
+        await admin.query('SELECT pg_reload_conf()')
+      }
+    },
+  )
 })
 
 describe('commits', () => {
   test.skipIf(!isOurServer)(
     'an acknowledged write survives a server crash even with synchronous_commit off',
+    { tags: 'full' },
     async () => {
       const lazy = { options: '-c synchronous_commit=off' }
       const store = journal({}, lazy)
@@ -254,30 +259,35 @@ describe('commits', () => {
     },
   )
 
-  test('insert, replace and remove report success when only the commit response is lost', async () => {
-    const proxy = await startProxy(server)
-    const store = journal({}, { connectionString: proxy.url })
+  test(
+    'insert, replace and remove report success when only the commit response is lost',
+    { tags: 'full' },
+    async () => {
+      const proxy = await startProxy(server)
+      const store = journal({}, { connectionString: proxy.url })
 
-    await store.countOpen()
-    try {
-      proxy.cutAfter('insert_one')
-      expect(await store.insert(order(1), [])).toEqual({ inserted: true })
-      expect(proxy.cuts).toBe(1)
-      proxy.cutAfter('replace_one')
-      const second = order(1, { version: 2, state: 'succeeded' })
-      expect(await store.replace(second)).toBe(true)
-      expect(proxy.cuts).toBe(2)
-      proxy.cutAfter('DELETE FROM')
-      expect(await store.remove([second])).toBe(true)
-      expect(proxy.cuts).toBe(3)
-      expect(await journal().list({}, 10)).toEqual({ entries: [], unreadable: 0 })
-    } finally {
-      await proxy.stop()
-    }
-  })
+      await store.countOpen()
+      try {
+        proxy.cutAfter('insert_one')
+        expect(await store.insert(order(1), [])).toEqual({ inserted: true })
+        expect(proxy.cuts).toBe(1)
+        proxy.cutAfter('replace_one')
+        const second = order(1, { version: 2, state: 'succeeded' })
+        expect(await store.replace(second)).toBe(true)
+        expect(proxy.cuts).toBe(2)
+        proxy.cutAfter('DELETE FROM')
+        expect(await store.remove([second])).toBe(true)
+        expect(proxy.cuts).toBe(3)
+        expect(await journal().list({}, 10)).toEqual({ entries: [], unreadable: 0 })
+      } finally {
+        await proxy.stop()
+      }
+    },
+  )
 
   test.each(casesOfRun(['ECONNREFUSED', '57P03', '53300']))(
     'remembers that a commit is in doubt when reconnecting fails with %s',
+    { tags: 'full' },
     async (code) => {
       const proxy = await startProxy(server)
       const behind = poolOf({ connectionString: proxy.url })
@@ -312,7 +322,7 @@ describe('commits', () => {
     },
   )
 
-  test("does not mistake another writer's row for its own after a lost response", async () => {
+  test("does not mistake another writer's row for its own after a lost response", { tags: 'full' }, async () => {
     const proxy = await startProxy(server)
     const store = journal({}, { connectionString: proxy.url })
     const other = journal()
@@ -425,7 +435,7 @@ describe('concurrent calls', () => {
     expect(times).toEqual([bornAtMs, pruned.namedAtMs])
   })
 
-  test('the first counts of 200 meters share a few statements', async () => {
+  test('the first counts of 200 meters share a few statements', { tags: 'full' }, async () => {
     const store = journal()
     const { fetch } = createFakeApi()
     const billing = createBillingClient({ baseUrl: 'https://api.test', scope: 'shop/test', journal: store, fetch })
@@ -577,7 +587,7 @@ describe('an unavailable database', () => {
   })
 })
 
-test('does not crash the process when the server closes a connection during checkout', async () => {
+test('does not crash the process when the server closes a connection during checkout', { tags: 'full' }, async () => {
   const message = (type: string, body: Buffer): Buffer => {
     const head = Buffer.alloc(5)
     head.write(type)
@@ -658,7 +668,7 @@ describe('leasing entries', () => {
       ...more,
     })
 
-  test('leases each entry to only one of several concurrent workers', async () => {
+  test('leases each entry to only one of several concurrent workers', { tags: 'full' }, async () => {
     const all = [journal(), journal(), journal(), journal()]
     await Promise.all(Array.from({ length: 40 }, (_, number) => (all[0] ?? expect.fail()).insert(order(number), [])))
     const pages = await Promise.all(all.map((store, index) => take(store, `w#${index}`)))
@@ -682,7 +692,7 @@ describe('leasing entries', () => {
     expect((await take(store, 'b#1')).entries).toHaveLength(3)
   })
 
-  test('leases only entries that are due, of a requested kind, and not already leased', async () => {
+  test('leases only entries that are due, of a requested kind, and not already leased', { tags: 'full' }, async () => {
     const store = journal()
     const nowMs = Date.now()
     const due = order(1)
@@ -754,56 +764,64 @@ describe('leasing entries', () => {
     },
   )
 
-  test('tells a watcher once about an entry that stays due, and again about a newer one', async () => {
-    const store = journal({ pollMs: 10 })
-    const onDeliverable = vi.fn()
-    await store.insert(order(1), [])
+  test(
+    'tells a watcher once about an entry that stays due, and again about a newer one',
+    { tags: 'full' },
+    async () => {
+      const store = journal({ pollMs: 10 })
+      const onDeliverable = vi.fn()
+      await store.insert(order(1), [])
 
-    // Each poll asks for the kinds.
-    const listKinds = vi.fn(() => kinds)
-    store.watchScopes?.(order(1).endpoint, listKinds, onDeliverable)
-    await expect.poll(() => listKinds.mock.calls.length, PATIENCE).toBeGreaterThan(3)
-    expect(onDeliverable).toHaveBeenCalledOnce()
+      // Each poll asks for the kinds.
+      const listKinds = vi.fn(() => kinds)
+      store.watchScopes?.(order(1).endpoint, listKinds, onDeliverable)
+      await expect.poll(() => listKinds.mock.calls.length, PATIENCE).toBeGreaterThan(3)
+      expect(onDeliverable).toHaveBeenCalledOnce()
 
-    await store.insert(order(2), [])
-    await expect.poll(() => onDeliverable.mock.calls.length, PATIENCE).toBe(2)
-  })
+      await store.insert(order(2), [])
+      await expect.poll(() => onDeliverable.mock.calls.length, PATIENCE).toBe(2)
+    },
+  )
 
-  test('tells a watcher about an entry that another process has canceled and then reopened', async () => {
-    const { fetch } = createFakeApi()
-    const credentials = () => Promise.reject(new Error('Signed out.'))
-    const other = createBillingClient({
-      baseUrl: 'https://api.test',
-      scope: 'shop',
-      journal: journal(),
-      fetch,
-      credentials,
-    })
-    const call = { operationId: 'order-1', background: true } as const
-    const [listKinds, onDeliverable] = [vi.fn(() => kinds), vi.fn()]
-    const waitForPolls = async (): Promise<void> => {
-      const before = listKinds.mock.calls.length
-      await expect.poll(() => listKinds.mock.calls.length, PATIENCE).toBeGreaterThan(before + 2)
-    }
-    journal({ pollMs: 10 }).watchScopes?.('https://api.test/', listKinds, onDeliverable)
+  test(
+    'tells a watcher about an entry that another process has canceled and then reopened',
+    { tags: 'full' },
+    async () => {
+      const { fetch } = createFakeApi()
+      const credentials = () => Promise.reject(new Error('Signed out.'))
+      const other = createBillingClient({
+        baseUrl: 'https://api.test',
+        scope: 'shop',
+        journal: journal(),
+        fetch,
+        credentials,
+      })
+      const call = { operationId: 'order-1', background: true } as const
+      const [listKinds, onDeliverable] = [vi.fn(() => kinds), vi.fn()]
+      const waitForPolls = async (): Promise<void> => {
+        const before = listKinds.mock.calls.length
+        await expect.poll(() => listKinds.mock.calls.length, PATIENCE).toBeGreaterThan(before + 2)
+      }
+      journal({ pollMs: 10 }).watchScopes?.('https://api.test/', listKinds, onDeliverable)
 
-    await other.charge({ amount: 450, currency: 'eur' }, call)
-    await expect.poll(() => onDeliverable.mock.calls.length, PATIENCE).toBeGreaterThan(0)
-    await other.cancel({ kind: 'charge', operationId: 'order-1' })
-    await waitForPolls()
-    onDeliverable.mockClear()
+      await other.charge({ amount: 450, currency: 'eur' }, call)
+      await expect.poll(() => onDeliverable.mock.calls.length, PATIENCE).toBeGreaterThan(0)
+      await other.cancel({ kind: 'charge', operationId: 'order-1' })
+      await waitForPolls()
+      onDeliverable.mockClear()
 
-    // The reopened entry keeps its row ID.
-    await other.charge({ amount: 450, currency: 'eur' }, { ...call, reopen: true })
-    await other.close()
+      // The reopened entry keeps its row ID.
+      await other.charge({ amount: 450, currency: 'eur' }, { ...call, reopen: true })
+      await other.close()
 
-    await expect.poll(() => onDeliverable.mock.calls, PATIENCE).toContainEqual(['shop'])
-  })
+      await expect.poll(() => onDeliverable.mock.calls, PATIENCE).toContainEqual(['shop'])
+    },
+  )
 
   test.each([
     ['again after a failed read, which may have been its scan', 'unavailable', 2],
     ['only once if a read times out, because more scans would add to the load', 'timeout', 1],
-  ] as const)('tells a watcher about a due entry %s', async (_, fault, count) => {
+  ] as const)('tells a watcher about a due entry %s', { tags: 'full' }, async (_, fault, count) => {
     const store = journal({ pollMs: 10 })
     const [listKinds, onDeliverable] = [vi.fn(() => kinds), vi.fn()]
     await store.insert(order(1), [])
@@ -1020,7 +1038,7 @@ describe('session settings', () => {
     expect(pool.totalCount).toBe(1)
   })
 
-  test("does not change the settings of the caller's transaction", async () => {
+  test("does not change the settings of the caller's transaction", { tags: 'full' }, async () => {
     const pool = poolOf({ options: '-c synchronous_commit=off -c lock_timeout=7s' })
     const store = journal({ pool })
 
@@ -1170,7 +1188,7 @@ test('polls and listings use the partial indexes even with stale planner statist
 })
 
 describe('single writes and stored procedures', () => {
-  test('writes nothing if synchronous_commit cannot be turned on', async () => {
+  test('writes nothing if synchronous_commit cannot be turned on', { tags: 'full' }, async () => {
     await journal().insert(order(1), [])
 
     await admin.query(

@@ -120,11 +120,15 @@ async function setUp(driver: (typeof DRIVERS)[number] = 'pg', config: pg.PoolCon
 }
 
 describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
-  test.for(casesOfRun(Object.entries(AT)))('is retried after silence at its %s', async ([, pattern]) => {
-    const shop = await setUp(driver, { idle_in_transaction_session_timeout: 1500 })
-    await shop.payInSilence(pattern)
-    await shop.expectShippedOnce()
-  })
+  test.for(casesOfRun(Object.entries(AT)))(
+    'is retried after silence at its %s',
+    { tags: 'full' },
+    async ([, pattern]) => {
+      const shop = await setUp(driver, { idle_in_transaction_session_timeout: 1500 })
+      await shop.payInSilence(pattern)
+      await shop.expectShippedOnce()
+    },
+  )
 
   test.for([
     ['limits the idle time of only its transaction', {}, ['70s', '0']],
@@ -174,7 +178,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     expect(shop.errors).toEqual([])
   })
 
-  test('loses its connection if it is late behind a statement, despite query_timeout', async () => {
+  test('loses its connection if it is late behind a statement, despite query_timeout', { tags: 'full' }, async () => {
     const shop = await setUp(driver, { query_timeout: 5000, idleTimeoutMillis: 0 })
     allowTimeJumps()
     shop.proxy.silenceAt(AT.write)
@@ -194,7 +198,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     await expect.poll(() => shop.countSessions(`pid = ${pid}`), PATIENCE).toBe(0)
   })
 
-  test('does not run again if its COMMIT succeeds after our limit', async () => {
+  test('does not run again if its COMMIT succeeds after our limit', { tags: 'full' }, async () => {
     const shop = await setUp(driver)
     await shop.payInSilence(AT.COMMIT)
 
@@ -206,7 +210,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     expect(shop.onPaid).toHaveBeenCalledOnce()
   })
 
-  test('does not start if it gets the lock only after our limit', async () => {
+  test('does not start if it gets the lock only after our limit', { tags: 'full' }, async () => {
     const shop = await setUp(driver)
     await shop.payInSilence(AT.write)
 
@@ -220,7 +224,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     await shop.expectShippedOnce()
   })
 
-  test('loses its connection if it is late', async () => {
+  test('loses its connection if it is late', { tags: 'full' }, async () => {
     const shop = await setUp(driver, { idleTimeoutMillis: 0 })
     allowTimeJumps()
     shop.onPaid.mockImplementationOnce(() => new Promise(() => {}))
@@ -235,7 +239,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     expect(await shop.countTickets()).toBe(1)
   })
 
-  test('leaves no open transaction in a pool with query_timeout', async () => {
+  test('leaves no open transaction in a pool with query_timeout', { tags: 'full' }, async () => {
     const shop = await setUp(driver, { query_timeout: 5000, idleTimeoutMillis: 0 })
     allowTimeJumps()
     shop.proxy.silenceAt(AT.write)

@@ -42,6 +42,7 @@ describe.each(casesOfRun(['DELETE', 'WAL']))('a libSQL file in %s mode', (mode) 
 
   test.each(casesOfRun(['BEGIN IMMEDIATE', 'BEGIN EXCLUSIVE', 'BEGIN; SELECT * FROM notes']))(
     'commits a write after another process has run %s',
+    { tags: 'full' },
     async (lock) => {
       const { path, client, journal, countCommitted } = await setUp()
       const holder = spawn(process.execPath, ['-e', HOLD_LOCK, path, lock])
@@ -80,18 +81,22 @@ describe.each(casesOfRun(['DELETE', 'WAL']))('a libSQL file in %s mode', (mode) 
     expect(await countCommitted()).toBe(1)
   })
 
-  test('waits for a transaction of the application on the same client, and leaves it intact', async () => {
-    const { client, journal, countCommitted } = await setUp()
+  test(
+    'waits for a transaction of the application on the same client, and leaves it intact',
+    { tags: 'full' },
+    async () => {
+      const { client, journal, countCommitted } = await setUp()
 
-    const transaction = await client.transaction('write')
-    await transaction.execute("INSERT INTO notes VALUES ('ours')")
-    const inserting = journal.insert(sampleEntry(), [])
-    await new Promise(setImmediate)
-    await transaction.commit()
-    expect(await inserting).toEqual({ inserted: true })
-    expect(await countCommitted()).toBe(1)
-    expect(await countCommitted('notes')).toBe(1)
-  })
+      const transaction = await client.transaction('write')
+      await transaction.execute("INSERT INTO notes VALUES ('ours')")
+      const inserting = journal.insert(sampleEntry(), [])
+      await new Promise(setImmediate)
+      await transaction.commit()
+      expect(await inserting).toEqual({ inserted: true })
+      expect(await countCommitted()).toBe(1)
+      expect(await countCommitted('notes')).toBe(1)
+    },
+  )
 
   test(
     "lets the application's transaction finish before the next queued write waits for its lock",

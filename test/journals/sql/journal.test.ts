@@ -60,9 +60,12 @@ const drivers: Record<string, () => SqlDriver> = {
 }
 describe.each(casesOfRun(Object.entries(drivers)))('on %s', (_, createDriver) => {
   const driver = createDriver()
-  test.each(storeSuite(() => createSqlPlace(driver)).map(({ name, run }) => [name, run] as const))('%s', (_name, run) =>
-    expect(run()).resolves.toBeUndefined(),
-  )
+  test.each(
+    casesOfRun(
+      storeSuite(() => createSqlPlace(driver)).map(({ name, run }) => [name, run] as const),
+      8,
+    ),
+  )('%s', (_name, run) => expect(run()).resolves.toBeUndefined())
   testListingOrder(() => createSqlPlace(driver))
   testLargeEntries(() => createSqlPlace(driver))
   testAcceptedAlerts(() => createSqlPlace(driver))

@@ -69,7 +69,7 @@ test('keeps serving a real API if it was not created for trying things out', asy
   expect(fetch).toHaveBeenCalledOnce()
 })
 
-test('another relative path serves a real API only if its file exists', async () => {
+test('another relative path serves a real API only if its file exists', { tags: 'full' }, async () => {
   const chargeWithPath = (path: string) => {
     const journal = sqliteJournal({ path })
     onTestFinished(() => journal.close())
@@ -106,28 +106,36 @@ test('is created for a reserved name without NODE_ENV', async () => {
   expect(await charge('https://api.test')).toBe('succeeded')
 })
 
-test.for([[['--test']], [[]]])('is created for loopback in node:test, which sets no NODE_ENV: %j', async ([flags]) => {
-  const program = await bundleProgram(join(import.meta.dirname, '../programs/node-test.ts'))
+test.for([[['--test']], [[]]])(
+  'is created for loopback in node:test, which sets no NODE_ENV: %j',
+  { tags: 'full' },
+  async ([flags]) => {
+    const program = await bundleProgram(join(import.meta.dirname, '../programs/node-test.ts'))
 
-  const { status, stdout } = spawnSync(process.execPath, [...flags!, program], {
-    cwd: folder,
-    env: {},
-    encoding: 'utf8',
-  })
+    const { status, stdout } = spawnSync(process.execPath, [...flags!, program], {
+      cwd: folder,
+      env: {},
+      encoding: 'utf8',
+    })
 
-  expect(status, stdout).toBe(0)
-  expect(readdirSync(folder)).toEqual(['.billonce'])
-})
+    expect(status, stdout).toBe(0)
+    expect(readdirSync(folder)).toEqual(['.billonce'])
+  },
+)
 
-test('another relative path does not serve a real API after a fake, until it is made absolute', async () => {
-  vi.stubEnv('BILLONCE_JOURNAL', 'billing.sqlite')
-  await charge('https://api.test', { scope: 'shop/test' })
+test(
+  'another relative path does not serve a real API after a fake, until it is made absolute',
+  { tags: 'full' },
+  async () => {
+    vi.stubEnv('BILLONCE_JOURNAL', 'billing.sqlite')
+    await charge('https://api.test', { scope: 'shop/test' })
 
-  await expect(charge(LIVE)).rejects.toThrow('was created for trying things out')
+    await expect(charge(LIVE)).rejects.toThrow('was created for trying things out')
 
-  vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'billing.sqlite'))
-  expect(await charge(LIVE)).toBe('succeeded')
-})
+    vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'billing.sqlite'))
+    expect(await charge(LIVE)).toBe('succeeded')
+  },
+)
 
 test("ignores a developer's mark that a deploy has put beside an older journal", async () => {
   const path = join(folder, 'billing.sqlite')

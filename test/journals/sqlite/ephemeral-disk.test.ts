@@ -228,7 +228,7 @@ describe('a client of a real API', () => {
     expect(warnings).toHaveLength(1)
   })
 
-  test('starts on a volume, in an emulator, and with a fake', async () => {
+  test('starts on a volume, in an emulator, and with a fake', { tags: 'full' }, async () => {
     vi.stubEnv('RENDER', 'true')
 
     expect(await charge('mount/journal.sqlite'), 'volume').toBe(1)

@@ -55,7 +55,7 @@ async function expectToWork({ fakeApi, journal, billing }: ReturnType<typeof set
   await journal.close()
 }
 
-test('works with timers faked before the library is imported', async () => {
+test('works with timers faked before the library is imported', { tags: 'full' }, async () => {
   vi.useFakeTimers({ toFake: [...TIMERS] })
   vi.resetModules()
   const { createBillingClient: make } = await import('billonce')
@@ -63,12 +63,12 @@ test('works with timers faked before the library is imported', async () => {
   await expectToWork(setUp(make, journalOf))
 })
 
-test('works with timers faked before the client is created', async () => {
+test('works with timers faked before the client is created', { tags: 'full' }, async () => {
   vi.useFakeTimers({ toFake: [...TIMERS] })
   await expectToWork(setUp())
 })
 
-test('works with timers faked after the journal is opened', async () => {
+test('works with timers faked after the journal is opened', { tags: 'full' }, async () => {
   const world = setUp()
   await world.journal.countOpen()
   vi.useFakeTimers({ toFake: [...TIMERS] })

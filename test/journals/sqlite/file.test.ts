@@ -325,7 +325,7 @@ describe('a damaged, foreign or newer file', () => {
   }
 
   const formsOfRun = casesOfRun(Object.entries(forms), 2)
-  test.each(formsOfRun)('rejects the file and leaves it unchanged: %s', async (_name, [fault, make]) => {
+  test.each(casesOfRun(formsOfRun))('rejects the file and leaves it unchanged: %s', async (_name, [fault, make]) => {
     await make()
     const contents = (): Record<string, string> =>
       Object.fromEntries(
@@ -370,7 +370,7 @@ describe('a damaged, foreign or newer file', () => {
     expect((await open().list({}, 1000)).entries).toHaveLength(61)
   })
 
-  test('recovers without a restart once the damaged file is restored', async () => {
+  test('recovers without a restart once the damaged file is restored', { tags: 'full' }, async () => {
     await fill(3)
     copyFileSync(path, `${path}.good`)
     truncateSync(path, pageSize)
@@ -521,7 +521,7 @@ describe('an open journal', () => {
     await vi.waitFor(() => expect(left()).toBe(kept.length), { timeout: 30_000, interval: 200 })
   })
 
-  test('stops using the file once a newer version has migrated it', async () => {
+  test('stops using the file once a newer version has migrated it', { tags: 'full' }, async () => {
     const journal = open()
     await journal.insert(sampleEntry({ operationId: 'before' }), [])
     sql('PRAGMA user_version = 99')
@@ -580,38 +580,42 @@ describe('an open journal', () => {
     expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
   })
 
-  test.runIf(canMountDisk())('fails with fault full on a full disk, and keeps the acknowledged writes', async () => {
-    execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=1m,mode=700', 'tmpfs', folder])
+  test.runIf(canMountDisk())(
+    'fails with fault full on a full disk, and keeps the acknowledged writes',
+    { tags: 'full' },
+    async () => {
+      execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=1m,mode=700', 'tmpfs', folder])
 
-    try {
-      const journal = open()
-      const insert = (index: number) =>
-        journal.insert(sampleEntry({ operationId: `order-${index}`, body: 'x'.repeat(20_000) }), [])
-      let kept = 0
-      await expect(
-        (async () => {
-          for (; kept < 200; kept++) await insert(kept)
-        })(),
-      ).rejects.toEqual(unavailable('full'))
-      expect(kept).toBeGreaterThan(3)
-      expect((await journal.list({}, 1000)).entries).toHaveLength(kept)
-      // Writes that change nothing still get their result, even in a group with one that does not fit.
-      const known = sampleEntry({ operationId: 'order-0', body: 'x'.repeat(20_000) })
-      const [there, absent, stale] = await Promise.allSettled([
-        journal.insert(known, []),
-        insert(kept),
-        journal.replace({ ...known, version: 9 }),
-      ])
-      expect(there).toEqual({ status: 'fulfilled', value: { inserted: false, found: [known] } })
-      expect(absent).toMatchObject({ status: 'rejected', reason: { fault: 'full' } })
-      expect(stale).toEqual({ status: 'fulfilled', value: false })
-      await journal.close()
-      expect((await open().list({}, 1000)).entries).toHaveLength(kept)
-    } finally {
-      await Promise.all(journals.map((one) => one.close()))
-      execFileSync('umount', [folder])
-    }
-  })
+      try {
+        const journal = open()
+        const insert = (index: number) =>
+          journal.insert(sampleEntry({ operationId: `order-${index}`, body: 'x'.repeat(20_000) }), [])
+        let kept = 0
+        await expect(
+          (async () => {
+            for (; kept < 200; kept++) await insert(kept)
+          })(),
+        ).rejects.toEqual(unavailable('full'))
+        expect(kept).toBeGreaterThan(3)
+        expect((await journal.list({}, 1000)).entries).toHaveLength(kept)
+        // Writes that change nothing still get their result, even in a group with one that does not fit.
+        const known = sampleEntry({ operationId: 'order-0', body: 'x'.repeat(20_000) })
+        const [there, absent, stale] = await Promise.allSettled([
+          journal.insert(known, []),
+          insert(kept),
+          journal.replace({ ...known, version: 9 }),
+        ])
+        expect(there).toEqual({ status: 'fulfilled', value: { inserted: false, found: [known] } })
+        expect(absent).toMatchObject({ status: 'rejected', reason: { fault: 'full' } })
+        expect(stale).toEqual({ status: 'fulfilled', value: false })
+        await journal.close()
+        expect((await open().list({}, 1000)).entries).toHaveLength(kept)
+      } finally {
+        await Promise.all(journals.map((one) => one.close()))
+        execFileSync('umount', [folder])
+      }
+    },
+  )
 })
 
 test('lists entries by key prefix, oldest first, across pages', async () => {

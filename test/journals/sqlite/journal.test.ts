@@ -66,7 +66,7 @@ describe('sqliteJournal', () => {
   })
 })
 
-test('yields to the event loop while settling a large batch', async () => {
+test('yields to the event loop while settling a large batch', { tags: 'full' }, async () => {
   const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
   const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
 
@@ -96,27 +96,31 @@ test('yields to the event loop while settling a large batch', async () => {
 })
 
 describe("settle: 'lazy'", () => {
-  test('makes a receipt visible to other connections at once, and keeps it after closing', async () => {
-    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+  test(
+    'makes a receipt visible to other connections at once, and keeps it after closing',
+    { tags: 'full' },
+    async () => {
+      const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
 
-    try {
-      const path = join(folder, 'journal.sqlite')
-      const entry = sampleEntry({ state: 'sending' })
-      const settled = { ...sampleEntry({ state: 'succeeded' }), version: 2 }
-      const lazy = sqliteJournal({ path, settle: 'lazy' })
-      const other = sqliteJournal({ path })
-      await lazy.insert(entry, [])
-      expect(await lazy.replace(settled)).toBe(true)
-      expect(await other.get(entry.endpoint, entry.key)).toEqual(settled)
-      await lazy.close()
-      await other.close()
-      const later = sqliteJournal({ path })
-      expect(await later.get(entry.endpoint, entry.key)).toEqual(settled)
-      await later.close()
-    } finally {
-      removeTree(folder)
-    }
-  })
+      try {
+        const path = join(folder, 'journal.sqlite')
+        const entry = sampleEntry({ state: 'sending' })
+        const settled = { ...sampleEntry({ state: 'succeeded' }), version: 2 }
+        const lazy = sqliteJournal({ path, settle: 'lazy' })
+        const other = sqliteJournal({ path })
+        await lazy.insert(entry, [])
+        expect(await lazy.replace(settled)).toBe(true)
+        expect(await other.get(entry.endpoint, entry.key)).toEqual(settled)
+        await lazy.close()
+        await other.close()
+        const later = sqliteJournal({ path })
+        expect(await later.get(entry.endpoint, entry.key)).toEqual(settled)
+        await later.close()
+      } finally {
+        removeTree(folder)
+      }
+    },
+  )
 
   test.skipIf(!canTrace)(
     'delays the fsync only for receipts, not for attempts or rejections',

@@ -80,7 +80,7 @@ function openInThisThread() {
 
 // Windows has no such locks, and does not delete an open file.
 describe.skipIf(isWindows)('after the process has copied its own folder', () => {
-  test('keeps the writes that follow the deletion of the WAL', async () => {
+  test('keeps the writes that follow the deletion of the WAL', { tags: 'full' }, async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -92,7 +92,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(listFromOtherProcess()).toEqual(['before', 'after'])
   })
 
-  test.runIf(isLinux)('takes its locks again at the next write, so that the WAL stays', async () => {
+  test.runIf(isLinux)('takes its locks again at the next write, so that the WAL stays', { tags: 'full' }, async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -122,7 +122,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(existsSync(`${path}-wal`), 'the WAL exists').toBe(true)
   })
 
-  test('notices the deleted WAL on a system that does not show locks', () => {
+  test('notices the deleted WAL on a system that does not show locks', { tags: 'full' }, () => {
     vi.spyOn(WalWatch.prototype, 'locks', 'get').mockReturnValue('unknown')
     const { insert } = openInThisThread()
     insert('before')
@@ -134,7 +134,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(listFromOtherProcess()).toEqual(['before', 'after'])
   })
 
-  test('reads what another process has written since', async () => {
+  test('reads what another process has written since', { tags: 'full' }, async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -144,7 +144,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect((await journal.list({}, 10)).entries).toHaveLength(2)
   })
 
-  test('does not delete the new WAL of a killed process when it closes', async () => {
+  test('does not delete the new WAL of a killed process when it closes', { tags: 'full' }, async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -156,7 +156,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(listFromOtherProcess()).toEqual(['before', 'killed-0'])
   })
 
-  test('does not create an empty journal if the file is then removed', async () => {
+  test('does not create an empty journal if the file is then removed', { tags: 'full' }, async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -167,19 +167,23 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(existsSync(path)).toBe(false)
   })
 
-  test.runIf(isLinux)('rejects writes until a second connection has left the deleted WAL too', async () => {
-    const [first, second] = [open(), open({ settle: 'lazy' })]
-    await store(first, 'first')
-    await store(second, 'second')
-    copyFolder()
-    listFromOtherProcess()
+  test.runIf(isLinux)(
+    'rejects writes until a second connection has left the deleted WAL too',
+    { tags: 'full' },
+    async () => {
+      const [first, second] = [open(), open({ settle: 'lazy' })]
+      await store(first, 'first')
+      await store(second, 'second')
+      copyFolder()
+      listFromOtherProcess()
 
-    await expect(store(first, 'too early')).rejects.toThrow('still uses the deleted file')
-    await store(second, 'second again')
-    await store(first, 'first again')
+      await expect(store(first, 'too early')).rejects.toThrow('still uses the deleted file')
+      await store(second, 'second again')
+      await store(first, 'first again')
 
-    expect(listFromOtherProcess()).toEqual(['first', 'second', 'second again', 'first again'])
-  })
+      expect(listFromOtherProcess()).toEqual(['first', 'second', 'second again', 'first again'])
+    },
+  )
 })
 
 describe.skipIf(isWindows)('a WAL that another program deletes', () => {
@@ -191,7 +195,7 @@ describe.skipIf(isWindows)('a WAL that another program deletes', () => {
     expect(insert('during')).toMatchObject({ fault: 'unavailable', isOpenFailure: false })
   })
 
-  test.runIf(isLinux)('stops the writes, and its entries are saved', async () => {
+  test.runIf(isLinux)('stops the writes, and its entries are saved', { tags: 'full' }, async () => {
     const journal = open()
     await store(journal, 'before')
     unlinkSync(`${path}-wal`)

@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import { beforeEach, expect, test } from 'vitest'
 import { sampleEntry } from '../../../src/testing/store-suite.ts'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { bundleProgram } from '../../support/node-program.ts'
 
 const program = await bundleProgram(join(import.meta.dirname, '../programs/journal.ts'))
@@ -45,18 +46,18 @@ async function countOnHost(): Promise<number> {
   return entries.length
 }
 
-test('rejects a file that is mounted from the same device as its folder', ({ skip }) => {
+test('rejects a file that is mounted from the same device as its folder', { tags: 'full' }, ({ skip }) => {
   expect(runMounted(skip, bindFile('journal.sqlite'))).toEqual(REJECTED)
   expect(readdirSync(join(folder, 'app data'))).toEqual(['journal.sqlite'])
 })
 
-test('rejects a file that is mounted from another device', ({ skip }) => {
+test('rejects a file that is mounted from another device', { tags: 'full' }, ({ skip }) => {
   const setUp = `mount -t tmpfs -o mode=700 tmpfs 'app data' && ${bindFile('journal.sqlite')}`
 
   expect(runMounted(skip, setUp)).toEqual(REJECTED)
 })
 
-test('names the mount, and not damage, if the mounted file is empty', ({ skip }) => {
+test('names the mount, and not damage, if the mounted file is empty', { tags: 'full' }, ({ skip }) => {
   writeFileSync(join(folder, 'host/journal.sqlite'), '')
 
   expect(runMounted(skip, bindFile('journal.sqlite'))).toEqual(REJECTED)
@@ -68,13 +69,13 @@ test('rejects a symlink to a mounted file', ({ skip }) => {
   expect(runMounted(skip, setUp)).toEqual(REJECTED)
 })
 
-test('keeps every write of a killed process in a mounted folder', async ({ skip }) => {
+test('keeps every write of a killed process in a mounted folder', { tags: 'full' }, async ({ skip }) => {
   runMounted(skip, `mount --bind host 'app data'`, 'crash')
 
   expect(await countOnHost()).toBe(21)
 })
 
-test('keeps every write of a killed process if the -wal file is mounted too', async ({ skip }) => {
+test('keeps every write of a killed process if the -wal file is mounted too', { tags: 'full' }, async ({ skip }) => {
   const setUp = `touch host/journal.sqlite-wal && ${bindFile('journal.sqlite')} && ${bindFile('journal.sqlite-wal')}`
 
   runMounted(skip, setUp, 'crash')
@@ -82,10 +83,12 @@ test('keeps every write of a killed process if the -wal file is mounted too', as
   expect(await countOnHost()).toBe(21)
 })
 
-test.for([
-  ['a new file', 'rm host/journal.sqlite'],
-  ['a file of the image', 'true'],
-])('accepts %s on overlayfs, whose device differs from that of its folder', ([, prepare], { skip }) => {
+test.for(
+  casesOfRun([
+    ['a new file', 'rm host/journal.sqlite'],
+    ['a file of the image', 'true'],
+  ]),
+)('accepts %s on overlayfs, whose device differs from that of its folder', ([, prepare], { skip }) => {
   // With layers on two file systems and without `xino`, a file reports its layer's device.
   const setUp = `${prepare} && mount -t tmpfs tmpfs upper && mkdir -m 700 upper/files upper/work &&
     mount -t overlay -o lowerdir=host,upperdir=upper/files,workdir=upper/work,xino=off overlay 'app data' &&

@@ -63,7 +63,7 @@ async function expectRefused(message: RegExp, options: SqliteJournalOptions = { 
 }
 
 describe.skipIf(process.platform === 'win32')('world-writable paths', () => {
-  test('rejects a world-writable folder, even with the sticky bit as on /tmp', async () => {
+  test('rejects a world-writable folder, even with the sticky bit as on /tmp', { tags: 'full' }, async () => {
     for (const mode of [0o777, 0o1777]) {
       chmodSync(folder, mode)
       await expectRefused(/chmod o-w\), or keep the journal in a folder of its own/)
@@ -109,7 +109,7 @@ describe.runIf(isRoot)('several users', () => {
   const one: ProgramOptions = { uid: 65_533, gid: 65_533 }
   const other: ProgramOptions = { uid: 65_534, gid: 65_533 }
 
-  test("rejects another user's default journal unless its path is given explicitly", async () => {
+  test("rejects another user's default journal unless its path is given explicitly", { tags: 'full' }, async () => {
     chmodSync(folder, 0o1777)
 
     expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })

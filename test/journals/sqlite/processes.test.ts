@@ -119,7 +119,7 @@ test('killing a process while it creates the journal leaves a valid file or none
   }
 })
 
-test('keeps a write if the process is killed right after it was acknowledged', async () => {
+test('keeps a write if the process is killed right after it was acknowledged', { tags: 'full' }, async () => {
   for (const count of casesOfRun([1, 2, 300])) {
     const program = startProgram(['crash', path, count, `crash-of-${count}`])
     expect((await program.ended).signal).toBe(SELF_KILL_SIGNAL)

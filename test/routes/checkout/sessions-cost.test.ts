@@ -35,9 +35,13 @@ describe.each(HOSTS)('%s', (host) => {
     expect(Math.max(...shippedAfterMs) / HOUR_MS).toBeLessThan(MAX_HOURS_TO_SHIP[host])
   })
 
-  test('abandoned sessions stay cheap, and the third month has no more open ones than the second', async () => {
-    expectNoGrowth(await expectLowCost(host, 90))
-  })
+  test(
+    'abandoned sessions stay cheap, and the third month has no more open ones than the second',
+    { tags: 'long' },
+    async () => {
+      expectNoGrowth(await expectLowCost(host, 90))
+    },
+  )
 
   test('abandoned sessions stay cheap for a year', { tags: 'long' }, async () => {
     expectNoGrowth(await expectLowCost(host, 365))

@@ -129,25 +129,29 @@ describe('a try', () => {
       [{}, HOUR_MS],
       [{ keyRetentionMs: HOUR_MS, windowMarginMs: 20 * MINUTE_MS }, 40 * MINUTE_MS],
     ] as const),
-  )('is resent for an hour at most, and never after its key has expired: %o', async (options, limitMs) => {
-    const { ask, billing, listAlerts, pay, provider } = openShop({ dialect: cardDialect(options) })
-    provider.onPost = loseRequest
-    billing.start()
-    const clickedAtMs = Date.now()
+  )(
+    'is resent for an hour at most, and never after its key has expired: %o',
+    { tags: 'full' },
+    async (options, limitMs) => {
+      const { ask, billing, listAlerts, pay, provider } = openShop({ dialect: cardDialect(options) })
+      provider.onPost = loseRequest
+      billing.start()
+      const clickedAtMs = Date.now()
 
-    await pay('ok')
-    await advanceTime(limitMs)
-    provider.onPost = undefined
-    await advanceTime(HOUR_MS)
-    expect(await ask()).toBe(CHECKING)
-    expect(provider.posts.at(-1)!.atMs - clickedAtMs).toBeGreaterThan(limitMs - 5 * MINUTE_MS)
-    expect(provider.charges).toEqual([])
-    expect(await listAlerts()).toEqual(['unknown window-over'])
+      await pay('ok')
+      await advanceTime(limitMs)
+      provider.onPost = undefined
+      await advanceTime(HOUR_MS)
+      expect(await ask()).toBe(CHECKING)
+      expect(provider.posts.at(-1)!.atMs - clickedAtMs).toBeGreaterThan(limitMs - 5 * MINUTE_MS)
+      expect(provider.charges).toEqual([])
+      expect(await listAlerts()).toEqual(['unknown window-over'])
 
-    await recordNotApplied(billing, ref)
-    expect(await listAlerts()).toEqual([])
-    expect(await pay('ok-2')).toBe(PAID)
-  })
+      await recordNotApplied(billing, ref)
+      expect(await listAlerts()).toEqual([])
+      expect(await pay('ok-2')).toBe(PAID)
+    },
+  )
 
   test('is refused after ten declines, or 50 tries in all', { tags: 'full' }, async () => {
     for (const [turnedAway, declined] of [
@@ -458,7 +462,7 @@ describe('a try without a response, on a host without start()', () => {
     expect(await listAlerts()).toEqual([])
   })
 
-  test('reaches the provider once in 3 s, however often the page repeats it', async () => {
+  test('reaches the provider once in 3 s, however often the page repeats it', { tags: 'full' }, async () => {
     const { pay, provider } = openShop(oneAttempt)
     provider.onPost = respondWith(503)
     for (let repeat = 0; repeat < 60; repeat += 1) {
@@ -504,20 +508,24 @@ describe('a try without a response, on a host without start()', () => {
   test.each([
     ['request', loseRequest],
     ['response', loseResponse],
-  ])('is resent with its key after a later click, if its %s was lost for an hour', async (_, fault) => {
-    const { billing, listAlerts, parcels, pay, provider, routes } = openShop()
-    provider.onPost = fault
-    billing.start()
-    await pay('ok')
-    await advanceTime(2 * HOUR_MS)
-    provider.onPost = undefined
+  ])(
+    'is resent with its key after a later click, if its %s was lost for an hour',
+    { tags: 'full' },
+    async (_, fault) => {
+      const { billing, listAlerts, parcels, pay, provider, routes } = openShop()
+      provider.onPost = fault
+      billing.start()
+      await pay('ok')
+      await advanceTime(2 * HOUR_MS)
+      provider.onPost = undefined
 
-    const status = await settled(routes.handle(new Request(`${CHARGES_URL}/${ORDER}`)))
-    expect(await status.json()).toMatchObject({ needs: 'click' })
-    expect(await pay('ok-2', { key: 'later' })).toBe(PAID)
-    expect([provider.charges.length, parcels.length]).toEqual([1, 1])
-    expect(await listAlerts()).toEqual([])
-  })
+      const status = await settled(routes.handle(new Request(`${CHARGES_URL}/${ORDER}`)))
+      expect(await status.json()).toMatchObject({ needs: 'click' })
+      expect(await pay('ok-2', { key: 'later' })).toBe(PAID)
+      expect([provider.charges.length, parcels.length]).toEqual([1, 1])
+      expect(await listAlerts()).toEqual([])
+    },
+  )
 
   test.each([
     ['after its key has expired', DAY_MS, 5000],
@@ -534,36 +542,40 @@ describe('a try without a response, on a host without start()', () => {
     expect(provider.posts).toHaveLength(1)
   })
 
-  test.each([14, 46, 59, 70])('is resent for one hour after a second click at minute %i', async (minute) => {
-    const { billing, pay, provider, routes } = openShop()
-    const sentAtMs: number[] = []
-    provider.onPost = (...args) => {
-      sentAtMs.push(Date.now())
-      return loseRequest(...args)
-    }
-    billing.start()
-    const clickAtMs = Date.now() + minute * 60_000
-    await pay('ok')
-    await advanceTime(clickAtMs - Date.now())
+  test.each([14, 46, 59, 70])(
+    'is resent for one hour after a second click at minute %i',
+    { tags: 'full' },
+    async (minute) => {
+      const { billing, pay, provider, routes } = openShop()
+      const sentAtMs: number[] = []
+      provider.onPost = (...args) => {
+        sentAtMs.push(Date.now())
+        return loseRequest(...args)
+      }
+      billing.start()
+      const clickAtMs = Date.now() + minute * 60_000
+      await pay('ok')
+      await advanceTime(clickAtMs - Date.now())
 
-    // The page resends its click for an hour, because it gets `checking`.
-    while (Date.now() < clickAtMs + HOUR_MS) {
-      await pay('ok-2', { key: 'second' })
-      await advanceTime(60_000)
-    }
-    await advanceTime(2 * HOUR_MS)
+      // The page resends its click for an hour, because it gets `checking`.
+      while (Date.now() < clickAtMs + HOUR_MS) {
+        await pay('ok-2', { key: 'second' })
+        await advanceTime(60_000)
+      }
+      await advanceTime(2 * HOUR_MS)
 
-    const lastSentAfterMs = Math.max(...sentAtMs) - clickAtMs
-    expect(lastSentAfterMs).toBeLessThanOrEqual(HOUR_MS)
-    expect(lastSentAfterMs).toBeGreaterThan(0.9 * HOUR_MS)
+      const lastSentAfterMs = Math.max(...sentAtMs) - clickAtMs
+      expect(lastSentAfterMs).toBeLessThanOrEqual(HOUR_MS)
+      expect(lastSentAfterMs).toBeGreaterThan(0.9 * HOUR_MS)
 
-    provider.onPost = undefined
-    const resent = await settled(routes.handle(createTry('ok-2', { key: 'second' })))
-    expect(await resent.json()).toMatchObject({ needs: 'click' })
-    expect(provider.charges).toEqual([])
-    expect(await pay('ok-3', { key: 'third' })).toBe(PAID)
-    expect(provider.charges).toMatchObject([{ token: 'ok' }])
-  })
+      provider.onPost = undefined
+      const resent = await settled(routes.handle(createTry('ok-2', { key: 'second' })))
+      expect(await resent.json()).toMatchObject({ needs: 'click' })
+      expect(provider.charges).toEqual([])
+      expect(await pay('ok-3', { key: 'third' })).toBe(PAID)
+      expect(provider.charges).toMatchObject([{ token: 'ok' }])
+    },
+  )
 
   test('is not resent the next day', async () => {
     const { ask, pay, provider } = openShop(oneAttempt)
@@ -672,6 +684,7 @@ describe('refresh', () => {
 
 test.runIf(hasReleases())(
   'an order that 0.8.0 has charged is paid, and one that it has declined can be paid',
+  { tags: 'full' },
   async () => {
     const release = await loadRelease<typeof Billonce>('0.8.0', 'billonce')
     const { options, pay, provider } = openShop(oneAttempt)

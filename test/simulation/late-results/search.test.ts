@@ -3,7 +3,7 @@
  * invariants.ts for what is searched, and limits.ts for the exceptions.
  */
 import { describe, expect, test } from 'vitest'
-import { casesOfRun } from '../../support/length.ts'
+import { casesOfRun, isLong } from '../../support/length.ts'
 import { STATE_FAULTS, STEP_FAULTS } from './invariants.ts'
 import type { Fault } from './invariants.ts'
 import { LIMITS } from './limits.ts'
@@ -67,7 +67,7 @@ test('results may arrive in any order at two processes, if payments have IDs of 
   expect(shortestHistories).toEqual({})
 })
 
-describe('at every server', { tags: 'full' }, () => {
+describe('at each server', { tags: 'full' }, () => {
   const allConditions: Conditions[] = [
     { losesResponses: true },
     { losesResponses: true, hasTwoProcesses: true },
@@ -78,11 +78,14 @@ describe('at every server', { tags: 'full' }, () => {
     return [server, () => (results ??= allConditions.map((conditions) => searchAll([server], conditions)))] as const
   })
 
-  test.for(searches)('results may arrive in any order: %j', ([, getResults]) => {
+  // A quarter of them has each kind of ID, an odd 200 and a hosted page.
+  const searchesOfRun = searches.filter((_, index) => isLong || index % 4 === 0)
+
+  test.for(searchesOfRun)('results may arrive in any order: %j', ([, getResults]) => {
     for (const { shortestHistories } of getResults()) expect(shortestHistories).toEqual({})
   })
 
-  test('each limit still occurs', () => {
+  test('each limit still occurs', { tags: 'long' }, () => {
     const used = searches.flatMap(([, getResults]) => getResults()).flatMap(({ usedLimits }) => usedLimits)
 
     expect(new Set(used)).toEqual(new Set(Object.keys(LIMITS)))

@@ -68,7 +68,7 @@ describe.each([
     shop.expectPaidOnce(5000)
   })
 
-  test('the order can be paid after a crash at any point in checkout()', async () => {
+  test('the order can be paid after a crash at any point in checkout()', { tags: 'full' }, async () => {
     for (let point = 0, hasDied = true; hasDied; point += 1) {
       const shop = new HostedShop()
       hasDied = await shop.crash(point, async (payments) => await shop.startCheckout({}, payments))
@@ -128,7 +128,7 @@ test('returns "checking" for an open session that Stripe returns without its URL
   expect(shop.stripe.ledger.sessions).toHaveLength(1)
 })
 
-test('limits an order to ten Checkout Sessions a day', async () => {
+test('limits an order to ten Checkout Sessions a day', { tags: 'full' }, async () => {
   const shop = new HostedShop()
   for (let change = 0; change < 10; change += 1) await shop.open({ stripe: { ...PACK, metadata: { change } } })
   expect(await shop.checkout()).toEqual({ status: 'refused', code: 'too-many-tries' })

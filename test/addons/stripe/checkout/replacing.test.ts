@@ -37,7 +37,7 @@ describe('a price change while a Checkout Session is open', () => {
     expect(shop.stripe.ledger.sessions).toHaveLength(1)
   })
 
-  test('leaves only one payable session after a crash at any point', async () => {
+  test('leaves only one payable session after a crash at any point', { tags: 'full' }, async () => {
     for (let point = 0, hasDied = true; hasDied; point += 1) {
       const shop = new HostedShop()
       await shop.open()

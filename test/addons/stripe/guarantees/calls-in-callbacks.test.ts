@@ -80,7 +80,7 @@ describe('on PostgreSQL', () => {
     await expect(call(shop.payments)).resolves.toBeDefined()
   })
 
-  test('calls that change nothing work in onPaid, and so does a refund', async () => {
+  test('calls that change nothing work in onPaid, and so does a refund', { tags: 'full' }, async () => {
     const { results, trigger } = setUp('postgres', 'onPaid', (payments) =>
       Promise.all([cancel(payments), checkout(payments), payments.find(ID), payments.refund(ID, { id: 'sold-out' })]),
     )
@@ -88,16 +88,20 @@ describe('on PostgreSQL', () => {
     expect(results).toMatchObject([['paid', { status: 'paid' }, { status: 'paid' }, { status: 'refunded' }]])
   })
 
-  test('find in onFailed reports what has changed at Stripe, and leaves the write to a later call', async () => {
-    const { shop, results, trigger } = setUp('postgres', 'onFailed', async (payments) => {
-      shop.stripe.cancelSubscription(shop.stripe.ledger.subscriptions[0]?.id ?? '')
-      return await payments.find(ID)
-    })
-    await trigger(PLAN)
-    expect(results).toEqual([{ status: 'declined', code: 'not-paid' }])
-    expect(await cancel(shop.payments)).toBe('canceled')
-    expect(shop.errors).toEqual([])
-  })
+  test(
+    'find in onFailed reports what has changed at Stripe, and leaves the write to a later call',
+    { tags: 'full' },
+    async () => {
+      const { shop, results, trigger } = setUp('postgres', 'onFailed', async (payments) => {
+        shop.stripe.cancelSubscription(shop.stripe.ledger.subscriptions[0]?.id ?? '')
+        return await payments.find(ID)
+      })
+      await trigger(PLAN)
+      expect(results).toEqual([{ status: 'declined', code: 'not-paid' }])
+      expect(await cancel(shop.payments)).toBe('canceled')
+      expect(shop.errors).toEqual([])
+    },
+  )
 
   test(
     'a cancel that the callback does not await goes through, even if the callback works on',

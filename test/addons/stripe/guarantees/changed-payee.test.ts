@@ -152,7 +152,7 @@ describe('a repeat that cannot pay anew', () => {
     expect(countRequests(shop, 'cancel')).toBe(0)
   })
 
-  test('does not use up the intents if the fee differs in every request', async () => {
+  test('does not use up the intents if the fee differs in every request', { tags: 'full' }, async () => {
     const shop = openMarket()
     const click = shop.stripe.token(VISA)
     shop.stripe.faults.add(status(503, { kind: 'confirm' }))

@@ -15,7 +15,7 @@ async function chargeAtOnce(count: number, onPaid: (id: string) => Promise<void>
   return shop
 }
 
-test('close() waits for the callbacks that their calls have left behind', async () => {
+test('close() waits for the callbacks that their calls have left behind', { tags: 'full' }, async () => {
   const shipped: string[] = []
   const shop = await chargeAtOnce(40, (id) => sleep(1000).then(() => void shipped.push(id)))
   expect(shipped.length).toBeLessThan(30)

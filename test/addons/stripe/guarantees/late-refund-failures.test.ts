@@ -59,7 +59,7 @@ describe.each<[string, Options]>([
     expect(shop.stripe.ledger.refunds).toHaveLength(1)
   })
 
-  test('makes one request an hour after its first refund', async () => {
+  test('makes one request an hour after its first refund', { tags: 'full' }, async () => {
     const shop = await openPaidShop(options)
     await refund(shop)
     await runCron(shop, 3 * HOUR_MS)

@@ -195,7 +195,7 @@ test('a late webhook for a canceled PaymentIntent does not hide the payment of i
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('does not charge an order again that was paid by its twelfth PaymentIntent', async () => {
+test('does not charge an order again that was paid by its twelfth PaymentIntent', { tags: 'full' }, async () => {
   const shop = openOldShop()
   shop.orders.set(ID, { ...chairs, createdAt: new Date(), maxIntents: 20 })
 

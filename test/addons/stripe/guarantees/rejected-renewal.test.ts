@@ -4,6 +4,7 @@ import { findAlerts } from 'billonce/admin'
 import type { Order, StripePayments } from 'billonce/stripe'
 import { savedFailure } from 'billonce/testing'
 import { expect, test, vi } from 'vitest'
+import { casesOfRun } from '../../../support/length.ts'
 import { hasReleases } from '../../../support/releases.ts'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
 import { chairs, entryOf, openShop } from '../shop.ts'
@@ -77,7 +78,7 @@ test.for([
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('uses each key for a minute longer than the one before', async () => {
+test('uses each key for a minute longer than the one before', { tags: 'full' }, async () => {
   const { shop, card, getRevision } = await setUp()
   const revisions = []
 
@@ -140,10 +141,12 @@ test('stores the attempt in the write that reopens the draft', async () => {
   expect(replace.mock.calls[0]).toMatchObject([{ revision: 13, state: 'pending', attempts: [{ result: 'not-sent' }] }])
 })
 
-test.for([
-  ['has got a 500', savedFailure(500, { kind: 'create' }), () => {}],
-  ['still owes onFailed', rejectParam('customer'), () => Promise.reject(new Error('The mail server is down.'))],
-] as const)('does not reuse a key under which resume %s', async ([, fault, onFailed]) => {
+test.for(
+  casesOfRun([
+    ['has got a 500', savedFailure(500, { kind: 'create' }), () => {}],
+    ['still owes onFailed', rejectParam('customer'), () => Promise.reject(new Error('The mail server is down.'))],
+  ] as const),
+)('does not reuse a key under which resume %s', async ([, fault, onFailed]) => {
   const { shop, card, getRevision } = await setUp()
   // The key of the 20th revision lasts eight minutes.
   for (let revision = 14; revision < 20; revision += 1) await runJob(shop, saveCard(shop, VISA))
@@ -172,20 +175,24 @@ test('a run under an old key raises no alert while it is in flight', async () =>
   expect(await settled(findAlerts(shop.journal, { olderThanMs: 30_000 }))).toEqual([])
 })
 
-test('restore reports a debit that has failed under a key which the backup has as rejected', async () => {
-  const { shop, card } = await setUp(rejectParam('customer'), DEBIT)
-  const [backup, since] = [await backUp(shop.journal), new Date()]
-  shop.stripe.faults.clear()
-  expect(await runJob(shop, card)).toMatchObject({ status: 'processing' })
-  await advanceTime(3 * DAY_MS)
-  shop.stripe.settle(lastIntent(shop), 'failed')
+test(
+  'restore reports a debit that has failed under a key which the backup has as rejected',
+  { tags: 'full' },
+  async () => {
+    const { shop, card } = await setUp(rejectParam('customer'), DEBIT)
+    const [backup, since] = [await backUp(shop.journal), new Date()]
+    shop.stripe.faults.clear()
+    expect(await runJob(shop, card)).toMatchObject({ status: 'processing' })
+    await advanceTime(3 * DAY_MS)
+    shop.stripe.settle(lastIntent(shop), 'failed')
 
-  const journal = await restore(backup)
-  await settled(shop.newBackend({ journal }).restore({ since }))
-  await runCron(shop, journal)
+    const journal = await restore(backup)
+    await settled(shop.newBackend({ journal }).restore({ since }))
+    await runCron(shop, journal)
 
-  expect(shop.failed).toHaveLength(1)
-})
+    expect(shop.failed).toHaveLength(1)
+  },
+)
 
 test.skipIf(!hasReleases())('does not reuse a key that 0.13.0 has used', { tags: 'full' }, async () => {
   const { shop, card, getRevision, expectPaidOnce } = await setUp()

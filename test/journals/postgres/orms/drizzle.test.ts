@@ -30,7 +30,7 @@ afterAll(async () => await server?.stop())
 
 const getUrl = (): string => server.url
 
-describe('Drizzle on pg', () => {
+describe('Drizzle on pg', { tags: 'full' }, () => {
   testOrm(
     getUrl,
     (url) => {
@@ -188,7 +188,7 @@ test('does not leak a driver error message that quotes the SQL statement and its
   expect(inspect(error, { depth: 10 })).not.toContain('private-id')
 })
 
-test('runs no handler if the ORM uses another database than the inbox', async () => {
+test('runs no handler if the ORM uses another database than the inbox', { tags: 'full' }, async () => {
   const other = await newDatabase()
   onTestFinished(() => other.stop())
   const errors: unknown[] = []

@@ -111,7 +111,7 @@ const UNCLEAR: [what: string, fault: Fault][] = [
 ]
 
 describe('at the first attempt', () => {
-  test.each([...CARD_ERRORS, ...SQUARE_DECLINES, ...SESSION_ERRORS])(
+  test.each(casesOfRun([...CARD_ERRORS, ...SQUARE_DECLINES, ...SESSION_ERRORS]))(
     '%s: %s gives %s',
     async (name, _error, page, fault, alerted) => {
       const shop = openShopAt(name)
@@ -158,23 +158,26 @@ describe('at the first attempt', () => {
 })
 
 describe.each(casesOfRun(UNCLEAR))('after %s', (_what, unclear) => {
-  test.each(CARD_ERRORS)('%s: %s is no failure, and allows no other card', async (name, _error, _page, fault) => {
-    const shop = openShopAt(name)
-    shop.provider.nextPosts.push(unclear)
-    shop.provider.onPost = fault
+  test.each(casesOfRun(CARD_ERRORS))(
+    '%s: %s is no failure, and allows no other card',
+    async (name, _error, _page, fault) => {
+      const shop = openShopAt(name)
+      shop.provider.nextPosts.push(unclear)
+      shop.provider.onPost = fault
 
-    expect(await shop.pay()).toEqual(CHECKING)
-    expect(await shop.ask(300_000)).toEqual(CHECKING)
-    expect(await shop.ask(7_200_000)).toEqual(CHECKING)
-    expect(shop.provider.posts.length).toBeGreaterThan(1)
-    expect(await shop.listAlerts()).toEqual([expect.stringMatching(/^unknown/)])
+      expect(await shop.pay()).toEqual(CHECKING)
+      expect(await shop.ask(300_000)).toEqual(CHECKING)
+      expect(await shop.ask(7_200_000)).toEqual(CHECKING)
+      expect(shop.provider.posts.length).toBeGreaterThan(1)
+      expect(await shop.listAlerts()).toEqual([expect.stringMatching(/^unknown/)])
 
-    // A click may resume the first try, but never sends its own card.
-    shop.provider.onPost = undefined
-    expect(await shop.pay('ok-2')).toBe(CHECKING)
-    await shop.ask(5000)
-    expect(shop.provider.charges).toHaveLength(1)
-  })
+      // A click may resume the first try, but never sends its own card.
+      shop.provider.onPost = undefined
+      expect(await shop.pay('ok-2')).toBe(CHECKING)
+      await shop.ask(5000)
+      expect(shop.provider.charges).toHaveLength(1)
+    },
+  )
 
   test.each(CARDS)('%s: the repeat with the same key ships once', async (name) => {
     const shop = openShopAt(name)
@@ -248,7 +251,7 @@ describe('keys', () => {
 describe('at a look-up', () => {
   const paystack200 = atPaystack(200, 'transaction_not_found')
 
-  test.each([...CARD_ERRORS, ...SQUARE_DECLINES, ...SESSION_ERRORS, paystack200])(
+  test.each(casesOfRun([...CARD_ERRORS, ...SQUARE_DECLINES, ...SESSION_ERRORS, paystack200]))(
     '%s: %s does not end the payment',
     async (name, _error, _page, fault) => {
       const shop = openShopAt(name)
