@@ -5,7 +5,8 @@
 //
 // With the argument `runtime`, it installs only the production dependencies, and with `root` all but the tools.
 import { execSync, spawnSync } from 'node:child_process'
-import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { rm } from 'node:fs/promises'
 
 const SELECTIONS = {
   runtime: '--omit=dev',
@@ -21,7 +22,7 @@ const hiddenLockfile = 'node_modules/.package-lock.json'
 const lockfileWithUrls = 'npm-shrinkwrap.json'
 
 // A killed install may have left it.
-rmSync(lockfileWithUrls, { force: true })
+await rm(lockfileWithUrls, { force: true })
 
 if (!isInstalled()) {
   // `npm ci` starts from nothing, which takes minutes. After a pull, only the changed packages have to be installed.
@@ -35,7 +36,7 @@ if (!isInstalled()) {
   if (mode === 'all' && !isUpdate) writeLockfileWithUrls()
   // npm's output goes to stderr, because the stdout of the calling script may be parsed.
   process.exitCode = spawnSync(command, { shell: true, stdio: ['ignore', 2, 2] }).status ?? 1
-  rmSync(lockfileWithUrls, { force: true })
+  await rm(lockfileWithUrls, { force: true })
 }
 
 /**

@@ -1,7 +1,6 @@
 import { postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
-import { casesOfRun } from '../support/length.ts'
 import { newDatabase } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { testHistories } from './histories.ts'
