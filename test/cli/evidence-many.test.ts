@@ -68,7 +68,7 @@ test('records each entry once, however it is named', async () => {
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
 })
 
-test.each([[['list', '--state', 'unknown']], [['alerts']]])(
+test.each(casesOfRun([[['list', '--state', 'unknown']], [['alerts']]]))(
   'reads the JSON of %j, and is safe to repeat',
   async (source) => {
     const { stdout: input } = await run([...source, '--json'])
@@ -88,7 +88,7 @@ test.each(casesOfRun(['list', 'list --wide', 'export', 'export --bom', 'export -
   },
 )
 
-test('no example in the help bills a write twice whose response was lost', async () => {
+test('no example in the help bills a write twice whose response was lost', { tags: 'full' }, async () => {
   const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
   const api = createFakeApi({ faults: [loseResponse({ attempt: 1 })] })
   const retry = { maxAttempts: 1 }
@@ -132,7 +132,7 @@ async function addSdkRequests(sdkKeys: readonly string[]): Promise<void> {
   vi.setSystemTime(Date.now() + 3_600_000)
 }
 
-test('reads the keys that the CSV export has escaped for spreadsheets', async () => {
+test('reads the keys that the CSV export has escaped for spreadsheets', { tags: 'full' }, async () => {
   const sdkKeys = ['-NxPushId1', '=1+1', 'a,@b;-c', "-quoted'", "'-own-apostrophe", "'both'"]
   await addSdkRequests(sdkKeys)
   const { stdout: csv } = await run(['export', '--kind', 'sdk'])
@@ -144,7 +144,7 @@ test('reads the keys that the CSV export has escaped for spreadsheets', async ()
   expect(jsonLines(stdout)).toMatchObject(sdkKeys.map((key) => ({ key, state: 'rejected' })))
 })
 
-test.each(["key\n'-NxPushId1", "'-NxPushId1"])('reads a single column of the export: %j', async (input) => {
+test.each(casesOfRun(["key\n'-NxPushId1", "'-NxPushId1"]))('reads a single column of the export: %j', async (input) => {
   await addSdkRequests(['-NxPushId1'])
 
   await run(['evidence', '-', ...notApplied], input)
@@ -152,7 +152,7 @@ test.each(["key\n'-NxPushId1", "'-NxPushId1"])('reads a single column of the exp
   expect(await listStates()).toEqual([...UNCHANGED, 'rejected'])
 })
 
-test('records nothing if a cell is the export of two different keys', async () => {
+test('records nothing if a cell is the export of two different keys', { tags: 'full' }, async () => {
   await addSdkRequests(['-NxPushId1', "'-NxPushId1"])
   const { stdout: csv } = await run(['export', '--kind', 'sdk', '--operation', '-NxPushId1'])
 
@@ -186,7 +186,7 @@ test.each(
     ],
     3,
   ),
-)('reads %s', async (_, input) => {
+)('reads %s', { tags: 'full' }, async (_, input) => {
   expect(await run(['evidence', '-', ...notApplied], withKeys(input))).toMatchObject({ code: 0 })
   expect(await listStates()).toEqual(['rejected', 'rejected', 'unknown', 'succeeded'])
 })
@@ -212,11 +212,13 @@ test.each(
   expect(await listStates()).toEqual(UNCHANGED)
 })
 
-test.each([
-  ['a list', 32, ['evidence', 'job-1', '-', ...notApplied]],
-  ['a receipt', 8, ['evidence', 'job-1', '--receipt-file', '-', ...applied]],
-  ['credentials', 8, ['resume', '--credentials-file', '-']],
-])('stops reading %s after %i MiB', async (_, maxMiB, args) => {
+test.each(
+  casesOfRun([
+    ['a list', 32, ['evidence', 'job-1', '-', ...notApplied]],
+    ['a receipt', 8, ['evidence', 'job-1', '--receipt-file', '-', ...applied]],
+    ['credentials', 8, ['resume', '--credentials-file', '-']],
+  ]),
+)('stops reading %s after %i MiB', async (_, maxMiB, args) => {
   const chunks = Array<Buffer>(maxMiB + 50).fill(Buffer.alloc(2 ** 20, 'x'))
   const stdin = Readable.from(chunks)
   const { code, stderr } = await run(args, stdin)
@@ -242,7 +244,7 @@ test('reads the last of 1,100,000 lines', { tags: 'full' }, async () => {
   expect(await listStates()).toEqual(UNCHANGED.with(0, 'rejected'))
 })
 
-test('reads a quoted cell that spans two parts of a long CSV', async () => {
+test('reads a quoted cell that spans two parts of a long CSV', { tags: 'full' }, async () => {
   await run(['evidence', '-', ...notApplied], `key,note\n${',\n'.repeat(9999)}job-1,"one\ntwo"\n`)
   expect(await listStates()).toEqual(UNCHANGED.with(0, 'rejected'))
 })
@@ -268,7 +270,7 @@ test.each([
   expect(String(stderr)).toContain('Each entry needs its own receipt')
 })
 
-test('advises CSV for an Excel file', async () => {
+test('advises CSV for an Excel file', { tags: 'full' }, async () => {
   await run(['export', '--output', folder.file('list.xlsx')])
   const { code, stderr } = await run(['evidence', '-', ...notApplied], readFileSync(folder.file('list.xlsx')))
   expect(code).toBe(2)
@@ -280,7 +282,7 @@ test('does not apply a row to the same key at another endpoint', async () => {
   expect(await run(['evidence', '-', ...notApplied], input)).toMatchObject({ code: 4 })
 })
 
-test('takes an operation ID that looks like a header, a row or a quoted ID as it is', async () => {
+test('takes an operation ID that looks like a header, a row or a quoted ID as it is', { tags: 'full' }, async () => {
   const ids = ['key', 'job-1,job-2', '"job-3"']
   const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
   const { fetch } = createFakeApi({ faults: [savedFailure(500, { when: () => true })] })
@@ -295,7 +297,7 @@ test('takes an operation ID that looks like a header, a row or a quoted ID as it
   expect(await listStates()).toEqual([...UNCHANGED, 'rejected', 'rejected', 'rejected', 'unknown'])
 })
 
-test('does not take a quoted operation ID with a space for a title', async () => {
+test('does not take a quoted operation ID with a space for a title', { tags: 'full' }, async () => {
   const journal = sqliteJournal({ path: folder.file('journal.sqlite') })
   const billing = createBillingClient({ baseUrl: BASE_URL, scope: SCOPE, journal, fetch: createFakeApi().fetch })
   await billing.recordUsage({ meter: 'km', quantity: 1 }, { operationId: 'night shift' })
@@ -359,7 +361,7 @@ test.each<[string, string[], string]>([
   expect(await listStates()).toEqual(UNCHANGED)
 })
 
-test.each([[['job-1']], [['job-1', 'job-2', 'billed', 'typo']]])(
+test.each(casesOfRun([[['job-1']], [['job-1', 'job-2', 'billed', 'typo']]]))(
   'a dry run for %j predicts the result',
   async (refs) => {
     const args = ['evidence', ...refs, ...notApplied]

@@ -47,7 +47,7 @@ describe('readTextFile', () => {
   })
 })
 
-test('reads a file of 8 MiB, and rejects a larger one', async () => {
+test('reads a file of 8 MiB, and rejects a larger one', { tags: 'full' }, async () => {
   const text = 'x'.repeat(8 * 2 ** 20)
   expect((await readTextFile('receipt file', fileOf(text))).length).toBe(text.length)
   await expect(readTextFile('receipt file', fileOf(`${text}x`))).rejects.toEqual(refused(/larger than 8 MiB/))

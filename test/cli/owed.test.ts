@@ -7,6 +7,7 @@ import { startServer } from 'billonce/testing/server'
 import { expect, onTestFinished, test } from 'vitest'
 import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { casesOfRun } from '../support/length.ts'
 import { billonce, jsonLines, temporaryFolder } from './cli.ts'
 
 inlineSqliteThread()
@@ -42,10 +43,12 @@ async function setUp(code: number) {
   }
 }
 
-test.each([
-  [429, 'canceled'],
-  [502, 'unknown'],
-])('resume does not charge a void invoice after a %i, and leaves it %s', async (code, state) => {
+test.each(
+  casesOfRun([
+    [429, 'canceled'],
+    [502, 'unknown'],
+  ]),
+)('resume does not charge a void invoice after a %i, and leaves it %s', async (code, state) => {
   const { run, writeConfig, listCharged } = await setUp(code)
 
   const { stdout } = await run('resume', '--json', ...writeConfig('shop/live'))

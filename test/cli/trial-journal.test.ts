@@ -36,6 +36,7 @@ function writeConfig(source: string): string {
 
 test.each(casesOfRun(['alerts', 'resume', 'reconcile', 'prune', 'export', 'backup', 'stats --exit-code']))(
   '%s exits with 3, unless the file is named',
+  { tags: 'full' },
   async (command) => {
     const toArgs = (backup: string): string[] => {
       if (command === 'backup') return [command, folder.file(backup)]
@@ -52,7 +53,7 @@ test.each(casesOfRun(['alerts', 'resume', 'reconcile', 'prune', 'export', 'backu
   },
 )
 
-test.each(['list', 'stats'])('%s shows the entries, with a warning', async (command) => {
+test.each(casesOfRun(['list', 'stats']))('%s shows the entries, with a warning', async (command) => {
   expect(await billonce([command])).toMatchObject({
     code: 0,
     stdout: expect.stringContaining('charge'),

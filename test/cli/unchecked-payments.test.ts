@@ -42,7 +42,7 @@ async function openShop() {
   return { api, billing, other, shipped, run: (...args: string[]) => billonce([...args, '--journal', path]) }
 }
 
-test('reports one alert for each scope, beside the other alerts', async () => {
+test('reports one alert for each scope, beside the other alerts', { tags: 'full' }, async () => {
   const { api, billing, other, run } = await openShop()
   for (const operationId of ['other-1', 'other-2']) await other.charge(CHARGE, { operationId })
   api.faults.add(savedFailure(500))
@@ -73,7 +73,7 @@ test('retryAll reports each payment of that alert as skipped', async () => {
   expect(skipped).toHaveLength(12)
 })
 
-test('its step finds a payment whose webhook was lost, and ends the alert', async () => {
+test('its step finds a payment whose webhook was lost, and ends the alert', { tags: 'full' }, async () => {
   const { billing, run, shipped } = await openShop()
   const { stdout: step } = await run('alerts')
   async function follow(command: RegExp, keys: readonly string[]): Promise<void> {
@@ -105,7 +105,7 @@ test('acknowledging the alert ends it only for the payment that it names', async
   expect(await findAlerts(billing)).toMatchObject([{ operationId: 'order-1', count: 11 }])
 })
 
-test('`acknowledge --all` reaches every payment', async () => {
+test('`acknowledge --all` reaches every payment', { tags: 'full' }, async () => {
   const { billing, run } = await openShop()
 
   await run('acknowledge', '--all', 'unknown', '--by', 'Ada', '--why', 'checked each')

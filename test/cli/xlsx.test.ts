@@ -30,6 +30,7 @@ function setUpFolder() {
 
 test.for(casesOfRun(Object.entries(READERS)))(
   '%s reads IDs as unchanged strings and amounts as numbers',
+  { tags: 'full' },
   async ([, read]) => {
     const ids = [
       'Müller & <Söhne>',
@@ -99,7 +100,7 @@ test('throws for more rows than a sheet can have', { tags: 'full', timeout: 120_
   await expect(writing).rejects.toThrow('A sheet has at most 1,048,576 rows')
 })
 
-test('needs a file', async () => {
+test('needs a file', { tags: 'full' }, async () => {
   const { path } = setUpFolder()
   await makeJournal(path)
 

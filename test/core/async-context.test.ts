@@ -69,6 +69,7 @@ test("queued writes and their retries run in no other call's context", { tags: '
 
 test.each(casesOfRun(['a client', 'tenants']))(
   'start() of %s does not keep the context of its request',
+  { tags: 'full' },
   async (source) => {
     const { options, createClient, listHandled, listForeign } = setUp()
     await record(createClient({ credentials: () => Promise.reject(new Error('signed out')) }), 'unsent', false)
@@ -86,17 +87,21 @@ test.each(casesOfRun(['a client', 'tenants']))(
   },
 )
 
-test('the handler of an awaited call has its context, and so has every handler of resume()', async () => {
-  const { createClient, listHandled } = setUp()
-  const signedOut = createClient({ credentials: () => Promise.reject(new Error('signed out')) })
-  for (const name of TENANTS) await record(signedOut, name, false)
-  const billing = createClient()
+test(
+  'the handler of an awaited call has its context, and so has every handler of resume()',
+  { tags: 'full' },
+  async () => {
+    const { createClient, listHandled } = setUp()
+    const signedOut = createClient({ credentials: () => Promise.reject(new Error('signed out')) })
+    for (const name of TENANTS) await record(signedOut, name, false)
+    const billing = createClient()
 
-  await record(billing, 'awaited', false)
-  await tenant.run('cron', () => billing.resume())
+    await record(billing, 'awaited', false)
+    await tenant.run('cron', () => billing.resume())
 
-  expect(listHandled().map(({ context }) => context)).toEqual(['awaited', ...TENANTS.map(() => 'cron')])
-})
+    expect(listHandled().map(({ context }) => context)).toEqual(['awaited', ...TENANTS.map(() => 'cron')])
+  },
+)
 
 /** Runs a module in a new process, and returns what it prints. `url` is that of the code under test. */
 function runInNode(flags: readonly string[], code: string): string {
@@ -110,7 +115,7 @@ function runInNode(flags: readonly string[], code: string): string {
 const OTHER_IMPLEMENTATION = '--no-async-context-frame'
 
 // If this fails on a new Node, it has renamed a symbol. The printed resource shows the name to add to `STORE_SYMBOLS`.
-test.each([[[]], [[OTHER_IMPLEMENTATION]]])(
+test.each(casesOfRun([[[]], [[OTHER_IMPLEMENTATION]]]))(
   'background work does not keep the context of the request that has imported billonce, with the flags %j',
   (flags) => {
     const code = `
@@ -124,7 +129,7 @@ test.each([[[]], [[OTHER_IMPLEMENTATION]]])(
   },
 )
 
-test('the import leaves no async resource that Jest would report as an open handle', () => {
+test('the import leaves no async resource that Jest would report as an open handle', { tags: 'full' }, () => {
   const code = `
     const open = new Map()
     hooks.createHook({

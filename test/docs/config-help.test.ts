@@ -11,6 +11,7 @@ import { DAY_MS } from '../../src/core/util/time.ts'
 import { BASE_URL, billonce, temporaryFolder } from '../cli/cli.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { casesOfRun } from '../support/length.ts'
 import { coffee } from '../support/world.ts'
 
 inlineSqliteThread()
@@ -65,7 +66,7 @@ async function setUp() {
   }
 }
 
-test('resume ships a paid order, and not a declined one', async () => {
+test('resume ships a paid order, and not a declined one', { tags: 'full' }, async () => {
   const { api, shipOrder, run, createClient } = await setUp()
   const billing = createClient(SIGNED_OUT)
   await billing.charge(coffee, { operationId: 'paid' })
@@ -89,11 +90,13 @@ test("resume does not send a second scope's charge with the module's token", asy
   expect(shipOrder).toHaveBeenCalledExactlyOnceWith('live-order')
 })
 
-test.for([
-  ['paid', 'succeeded', 1],
-  ['failed', 'rejected', 0],
-  ['confirmed', 'accepted', 0],
-] as const)('reconcile reads the status %s as %s, and ships %i times', async ([status, expected, parcels]) => {
+test.for(
+  casesOfRun([
+    ['paid', 'succeeded', 1],
+    ['failed', 'rejected', 0],
+    ['confirmed', 'accepted', 0],
+  ] as const),
+)('reconcile reads the status %s as %s, and ships %i times', async ([status, expected, parcels]) => {
   const { shipOrder, findByKey, run, createClient } = await setUp()
   const billing = createClient()
   const outcome = await billing.charge({ ...coffee, paymentMethod: 'pm_requires_action' }, { operationId: 'order-1' })

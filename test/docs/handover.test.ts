@@ -200,6 +200,7 @@ describe.each(
 
   test.each(casesOfRun(['before', 'after']))(
     'the user corrects a reported trip with tryAgain, %s support',
+    { tags: 'full' },
     async (when) => {
       const phone = setUpPhone(createServe())
       const tab = await phone.launch()
@@ -228,7 +229,7 @@ describe.each(
       ['billed', 0],
       ['not billed', 1],
     ]),
-  )('an unknown trip that was %s', async (_name, stuckRows) => {
+  )('an unknown trip that was %s', { tags: 'full' }, async (_name, stuckRows) => {
     const phone = setUpPhone(createServe())
     phone.onWrite = async (request) => (stuckRows === 0 && (await phone.serve(request)), failToFetch())
     const first = await phone.launch()
@@ -260,7 +261,7 @@ describe.each(
       return { phone, bensTab, row }
     }
 
-    test('leaves nothing to do if its user returns first', async () => {
+    test('leaves nothing to do if its user returns first', { tags: 'full' }, async () => {
       const { phone, row } = await reportAsBen()
 
       const tab = await phone.launch('ada')
@@ -277,7 +278,7 @@ describe.each(
       await phone.expectBilledOnce(await phone.launch('ben', { afterDays: 35 }))
     })
 
-    test('gets its receipt if its user returns after the key has expired', async () => {
+    test('gets its receipt if its user returns after the key has expired', { tags: 'full' }, async () => {
       const { phone } = await reportAsBen()
       await server.repairAll()
 
@@ -324,7 +325,7 @@ describe.each(
   })
 })
 
-describe('the report', () => {
+describe('the report', { tags: 'full' }, () => {
   test.each(
     casesOfRun<[string, Respond]>([
       ['is lost', (request) => server.serve(request).then(failToFetch)],
@@ -347,7 +348,7 @@ describe('the report', () => {
     await phone.expectBilledOnce(tab)
   })
 
-  test('that gets a 413 does not block the next, and its error reaches no tracker', { tags: 'full' }, async () => {
+  test('that gets a 413 does not block the next, and its error reaches no tracker', async () => {
     const phone = setUpPhone()
     phone.onReport = async (request) => {
       const isLarge = (await request.clone().text()).includes('999.000')
@@ -378,7 +379,7 @@ describe('the report', () => {
     await phone.expectBilledOnce(tab)
   })
 
-  test("of a stranger does not replace the user's own", { tags: 'full' }, async () => {
+  test("of a stranger does not replace the user's own", async () => {
     const phone = setUpPhone()
     const tab = await phone.launch()
     const { id } = await tab.drive('cus_unknown')
@@ -437,22 +438,26 @@ describe('the server', () => {
     expect(await server.listTrips()).toEqual([])
   })
 
-  test("books a trip's ID once for the users of one account, and again for another account", async () => {
-    const phone = setUpPhone()
-    const trip = { id: 'trip-1', customer: 'cus_1', startedAt: Date.now() }
+  test(
+    "books a trip's ID once for the users of one account, and again for another account",
+    { tags: 'full' },
+    async () => {
+      const phone = setUpPhone()
+      const trip = { id: 'trip-1', customer: 'cus_1', startedAt: Date.now() }
 
-    for (const [km, user] of ['ada', 'ben', 'eve'].entries()) {
-      const tab = await phone.launch(user)
-      await tab.endTrip(trip, km + 1)
-      await advanceTime(MINUTE_MS)
-      await tab.signOut()
-    }
+      for (const [km, user] of ['ada', 'ben', 'eve'].entries()) {
+        const tab = await phone.launch(user)
+        await tab.endTrip(trip, km + 1)
+        await advanceTime(MINUTE_MS)
+        await tab.signOut()
+      }
 
-    expect(await server.listTrips()).toMatchObject([
-      { account: 'org_3', km: 1 },
-      { account: 'org_9', km: 3 },
-    ])
-  })
+      expect(await server.listTrips()).toMatchObject([
+        { account: 'org_3', km: 1 },
+        { account: 'org_9', km: 3 },
+      ])
+    },
+  )
 
   test.each(['/v1/usage', '/v1/reports'])('needs a sign-in at %s', async (path) => {
     expect((await server.serve(new Request(`https://api.example.com${path}`, { method: 'POST' }))).status).toBe(401)
@@ -484,7 +489,7 @@ describe('the server', () => {
   })
 })
 
-describe('a trip that an earlier app has queued without its ID', () => {
+describe('a trip that an earlier app has queued without its ID', { tags: 'full' }, () => {
   const oldApp = { edit: (code: string) => code.replace(', metadata: { trip: id }', '') }
 
   test('keeps its alert, and is never offered to support, without the upgrade step', async () => {
@@ -523,7 +528,7 @@ describe('a trip that an earlier app has queued without its ID', () => {
     )
   }
 
-  test('is not billed again with the upgrade step, if the old server has booked it', { tags: 'full' }, async () => {
+  test('is not billed again with the upgrade step, if the old server has booked it', async () => {
     await using upgraded = await startUpgradedServer()
     await upgraded.select('ALTER TABLE trips DROP trip CASCADE, ADD request_key text NOT NULL')
     const phone = setUpPhone(upgraded.serve)
@@ -539,7 +544,7 @@ describe('a trip that an earlier app has queued without its ID', () => {
     expect(tab.labels).toEqual([])
   })
 
-  test('is billed once with the upgrade step, if its user returns after the repair', { tags: 'full' }, async () => {
+  test('is billed once with the upgrade step, if its user returns after the repair', async () => {
     await using upgraded = await startUpgradedServer()
     const phone = setUpPhone(upgraded.serve)
     await phone.strandTrip(oldApp)

@@ -7,6 +7,7 @@ import { defineInvoices } from 'billonce/invoices'
 import { Hono } from 'hono'
 import { expect, test, vi } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../src/core/util/time.ts'
+import { casesOfRun } from '../support/length.ts'
 import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { FakeCardProvider } from './fake-card-provider.ts'
 import type { Card } from './fake-card-provider.ts'
@@ -75,10 +76,12 @@ async function setUp(savedCard: Card | null) {
   return { cards, emailCustomer, runJob, payInPage, expectPaidOnce }
 }
 
-test.for([
-  ['a declined card', 'declined', 'declined'],
-  ['no card', null, 'no-card'],
-] as const)('sends the link for an invoice with %s, which is then paid once', async ([, savedCard, code]) => {
+test.for(
+  casesOfRun([
+    ['a declined card', 'declined', 'declined'],
+    ['no card', null, 'no-card'],
+  ] as const),
+)('sends the link for an invoice with %s, which is then paid once', async ([, savedCard, code]) => {
   const { emailCustomer, runJob, payInPage, expectPaidOnce } = await setUp(savedCard)
 
   await runJob()
@@ -98,16 +101,20 @@ test('does not charge the saved card after the link was paid', async () => {
   await expectPaidOnce()
 })
 
-test('takes no card in the page after the saved one has paid, although that response was lost', async () => {
-  const { cards, runJob, payInPage, expectPaidOnce } = await setUp('good')
-  cards.losses = Infinity
+test(
+  'takes no card in the page after the saved one has paid, although that response was lost',
+  { tags: 'full' },
+  async () => {
+    const { cards, runJob, payInPage, expectPaidOnce } = await setUp('good')
+    cards.losses = Infinity
 
-  await runJob()
-  await payInPage('good')
-  cards.losses = 0
+    await runJob()
+    await payInPage('good')
+    cards.losses = 0
 
-  await expectPaidOnce()
-})
+    await expectPaidOnce()
+  },
+)
 
 test.for(['captured', 'declined'] as const)('fails the job until 3-D Secure in the page is %s', async (result) => {
   const { cards, runJob, payInPage, expectPaidOnce } = await setUp('good')

@@ -10,6 +10,7 @@ import { describe, expect, onTestFinished, test } from 'vitest'
 import { temporaryFolder } from '../cli/cli.ts'
 import { fastTmpdir } from '../support/fast-tmpdir.ts'
 import { inlineSqliteThread } from '../support/inline-thread.ts'
+import { casesOfRun } from '../support/length.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
 import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { describeApi } from './card-api.ts'
@@ -88,7 +89,7 @@ describe('the command line', () => {
     expect(shop.api.charged).toEqual(['new 5000'])
   })
 
-  test.for(['resume', 'retry'])(
+  test.for(casesOfRun(['resume', 'retry']))(
     '%s without invoices leaves the charge to the application, and says why',
     async (command) => {
       const shop = openShop()
@@ -135,7 +136,7 @@ describe('a restored journal', () => {
     return shop
   }
 
-  test('does not charge an invoice that was paid after the backup', async () => {
+  test('does not charge an invoice that was paid after the backup', { tags: 'full' }, async () => {
     const shop = await restore('old', async () => {})
     await shop.job()
 
@@ -144,10 +145,12 @@ describe('a restored journal', () => {
     expect(await shop.listAlerts()).toEqual([])
   })
 
-  test.for([
-    ['the same card', 'old', 'paid', []],
-    ['another card', 'new', 'open', ['unknown key-conflict']],
-  ] as const)('charges once if the invoice was restored too, and has %s', async ([, paymentMethod, status, alerts]) => {
+  test.for(
+    casesOfRun([
+      ['the same card', 'old', 'paid', []],
+      ['another card', 'new', 'open', ['unknown key-conflict']],
+    ] as const),
+  )('charges once if the invoice was restored too, and has %s', async ([, paymentMethod, status, alerts]) => {
     const shop = await restore('old', async (before) =>
       before.update({ status: 'open', paymentId: null, paymentMethod }),
     )
@@ -208,7 +211,7 @@ describe('a restored journal', () => {
   })
 })
 
-describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
+describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, { tags: 'full' }, () => {
   /** A worker with that release's own check and handler, on the same file. */
   async function openBoth() {
     const release = await loadRelease<typeof billonce>(PREVIOUS_RELEASE, 'billonce')
@@ -236,7 +239,7 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
     return { shop, old, chargeInOld }
   }
 
-  test('an invoice that both charge at once is charged once', { tags: 'full' }, async () => {
+  test('an invoice that both charge at once is charged once', async () => {
     const { shop, old, chargeInOld } = await openBoth()
 
     await Promise.all([chargeInOld(), shop.job(), chargeInOld(), shop.job()])
@@ -246,7 +249,7 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
     expect(shop.invoice.status).toBe('paid')
   })
 
-  test('a charge that it has stored keeps its card', { tags: 'full' }, async () => {
+  test('a charge that it has stored keeps its card', async () => {
     const { shop, chargeInOld } = await openBoth()
     shop.api.fault = 429
     await chargeInOld()
@@ -260,7 +263,7 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, () => {
     expect(shop.calls).toEqual(['paid'])
   })
 
-  test('a collected charge still follows its invoice after that release has retried it', { tags: 'full' }, async () => {
+  test('a collected charge still follows its invoice after that release has retried it', async () => {
     const { shop, old } = await openBoth()
     shop.api.fault = 429
     await shop.job()

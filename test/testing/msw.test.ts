@@ -22,7 +22,7 @@ afterEach(() => {
   fakeApi.reset()
 })
 
-test('handles only requests under baseUrl', async () => {
+test('handles only requests under baseUrl', { tags: 'full' }, async () => {
   expect(await shortOf(await post(fetch, { base }))).toEqual({ status: 200, id: 'ch_000001', replayed: false })
   expect(await shortOf(await post(fetch, { base }))).toEqual({ status: 200, id: 'ch_000001', replayed: true })
   expect((await post(fetch, { base, method: 'GET' })).status).toBe(405)

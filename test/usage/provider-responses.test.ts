@@ -173,15 +173,19 @@ describe('Lago', () => {
       ['large metadata', 'x'.repeat(2800)],
       ['a NUL', 'a\0b'],
     ]),
-  )('an event with %s stays unknown with an alert, and the rest of its batch is counted', async (_, note) => {
-    const { billing, record, server } = connect(lago())
-    billing.start()
+  )(
+    'an event with %s stays unknown with an alert, and the rest of its batch is counted',
+    { tags: 'full' },
+    async (_, note) => {
+      const { billing, record, server } = connect(lago())
+      billing.start()
 
-    await record([{}, { metadata: { note } }, {}], true)
-    await advanceTime(3_600_000)
+      await record([{}, { metadata: { note } }, {}], true)
+      await advanceTime(3_600_000)
 
-    expect(server.sum).toBe(2)
-    expect(await billing.find({ kind: 'usage', operationId: '1' })).toMatchObject({ status: 'unknown' })
-    expect(await findAlerts(billing)).toMatchObject([{ reason: 'undelivered', operationId: '1' }])
-  })
+      expect(server.sum).toBe(2)
+      expect(await billing.find({ kind: 'usage', operationId: '1' })).toMatchObject({ status: 'unknown' })
+      expect(await findAlerts(billing)).toMatchObject([{ reason: 'undelivered', operationId: '1' }])
+    },
+  )
 })

@@ -29,7 +29,7 @@ const fail = (): never => {
 }
 
 describe('a finished call', () => {
-  test('costs its usage each time that it is repeated', async () => {
+  test('costs its usage each time that it is repeated', { tags: 'full' }, async () => {
     const { bill, getSpent } = await setUp()
     const model = bill(generating(finish(130, 7)))
     for (const spent of [158, 316]) {
@@ -223,10 +223,12 @@ describe('the hold', () => {
     await expect(call).rejects.toMatchObject({ required: expect.closeTo(1124 + 2000, -2) })
   })
 
-  test.each([
-    [100_000, 20],
-    [10_000, 2],
-  ])('keeps 20 calls at once within %i credits', async (granted, minServed) => {
+  test.each(
+    casesOfRun([
+      [100_000, 20],
+      [10_000, 2],
+    ]),
+  )('keeps 20 calls at once within %i credits', async (granted, minServed) => {
     const { bill, getSpent } = await setUp(granted)
     const model = new MockLanguageModelV4({
       doGenerate: (call) => generating(finish(100, call.maxOutputTokens)).doGenerate(call),
@@ -323,7 +325,7 @@ describe('a call that does not finish', () => {
 })
 
 describe('an agent', () => {
-  test('pays for each step, and for a model that its tool calls', async () => {
+  test('pays for each step, and for a model that its tool calls', { tags: 'full' }, async () => {
     const { bill, getSpent } = await setUp()
     const tools = createTools(async () => (await generateText({ model: bill(generating(finish(30, 5))), prompt })).text)
     const agent = new ToolLoopAgent({ model: bill(streaming(toolStep, [...text, finish(130, 7)])), tools })
@@ -331,7 +333,7 @@ describe('an agent', () => {
     expect(await getSpent()).toBe(1200 + 50 + 158)
   })
 
-  test('that is stopped in its fourth step pays for three, and the estimate', async () => {
+  test('that is stopped in its fourth step pays for three, and the estimate', { tags: 'full' }, async () => {
     const { bill, getSpent } = await setUp(undefined, { price: { ...PRICE, cacheRead: 0 } })
     const stop = new AbortController()
     const model = streaming(toolStep, toolStep, toolStep, [...text, () => stop.abort(), hang])

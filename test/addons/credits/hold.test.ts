@@ -184,7 +184,7 @@ describe('track', () => {
     expect(await listEnds()).toEqual(['close 98'])
   })
 
-  test('closes the hold and cancels the source if the consumer cancels during a read', async () => {
+  test('closes the hold and cancels the source if the consumer cancels during a read', { tags: 'full' }, async () => {
     const { hold, listEnds } = await setUp()
     const { stream, cancel } = createSource([3])
     const reader = hold.track(stream, Number).getReader()

@@ -23,7 +23,7 @@ function interceptLedger(schema: string, before: (text: string) => Promise<unkno
   return createCredits({ pool: { connect: () => Promise.resolve({ query, release() {} }) }, schema })
 }
 
-test('grants, consumes, holds, refunds and revokes, and explains each in the history', async () => {
+test('grants, consumes, holds, refunds and revokes, and explains each in the history', { tags: 'full' }, async () => {
   const { credits } = setUp()
   const expiresAt = new Date(Date.now() + 3_600_000)
   const granted = { status: 'granted', amount: 100, balance: 100, isRepeat: false }
@@ -124,7 +124,7 @@ test('keeps any text as text', async () => {
 })
 
 describe('concurrent calls', () => {
-  test('twenty holds of 75 against 500 credits give exactly six', async () => {
+  test('twenty holds of 75 against 500 credits give exactly six', { tags: 'full' }, async () => {
     const { credits, schema } = setUp()
     const ledgers = [credits, ...times(4, () => setUp({}, schema).credits)]
     await Promise.all(ledgers.map((ledger) => ledger.grant('ada', 500, id('pack'))))
@@ -133,7 +133,7 @@ describe('concurrent calls', () => {
     expect(await credits.balance('ada')).toMatchObject({ available: 50, held: 450 })
   })
 
-  test('the history shows a timeout once, although another call stores it meanwhile', async () => {
+  test('the history shows a timeout once, although another call stores it meanwhile', { tags: 'full' }, async () => {
     const { credits, schema } = setUp()
 
     await credits.grant('ada', 10, id('pack'))
@@ -256,7 +256,7 @@ describe('in a transaction', () => {
   })
 })
 
-describe('a lost response to the commit', () => {
+describe('a lost response to the commit', { tags: 'full' }, () => {
   async function setUpBehindProxy() {
     const proxy = await startProxy(getServer())
     onTestFinished(() => proxy.stop())
@@ -266,7 +266,7 @@ describe('a lost response to the commit', () => {
     return { proxy, credits, direct, schema }
   }
 
-  test('is never reported as a repeat or as in progress', { tags: 'full' }, async () => {
+  test('is never reported as a repeat or as in progress', async () => {
     const { proxy, credits } = await setUpBehindProxy()
     const lose = <T>(call: () => Promise<T>): Promise<T> => {
       proxy.cutAfter(WRITE, 2)
@@ -287,7 +287,7 @@ describe('a lost response to the commit', () => {
   test.each([
     ['its own write, under later ones', true, 'held'],
     ["another process's write of the same operation", false, 'in-progress'],
-  ])('is told apart: %s', { tags: 'full' }, async (_, isCommitted, status) => {
+  ])('is told apart: %s', async (_, isCommitted, status) => {
     const { direct, schema } = await setUpBehindProxy()
     const real = openPool()
     let isLost = false
@@ -308,7 +308,7 @@ describe('a lost response to the commit', () => {
     expect(await direct.balance('ada')).toMatchObject({ available: 91, held: 8 })
   })
 
-  test('throws if it cannot find out, and says that a repeat is safe', { tags: 'full' }, async () => {
+  test('throws if it cannot find out, and says that a repeat is safe', async () => {
     const { proxy, credits, direct } = await setUpBehindProxy()
     proxy.cutAfter(WRITE, Infinity)
 

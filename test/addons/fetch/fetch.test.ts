@@ -183,7 +183,7 @@ test("retries a proxy's HTML page instead of treating it as a success", async ()
   expect(charges).toHaveLength(1)
 })
 
-test('joins the request in flight when called again after an SDK timeout', async () => {
+test('joins the request in flight when called again after an SDK timeout', { tags: 'full' }, async () => {
   const { pay, stand, requests } = setUp([delay(20_000, first)])
   await expect(pay({}, { timeout: 100 })).rejects.toThrow('timeout')
   const calls = Promise.all([pay(), pay()])

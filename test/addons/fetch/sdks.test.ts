@@ -80,14 +80,18 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
     expect(provider.effects).toHaveLength(1)
   })
 
-  test('does not resend an unanswered write after the provider has forgotten the key', length, async () => {
-    const { provider, errorOf } = await setUp(name, 1)
-    provider.after = () => 'lose'
-    expect(inspect(await errorOf(500))).toContain('The outcome is not known yet.')
-    forgetKeys()
-    expect(inspect(await errorOf(500))).toContain('may have expired at the provider. It is not retried.')
-    expect(provider.effects).toHaveLength(1)
-  })
+  test(
+    'does not resend an unanswered write after the provider has forgotten the key',
+    { ...length, tags: 'full' },
+    async () => {
+      const { provider, errorOf } = await setUp(name, 1)
+      provider.after = () => 'lose'
+      expect(inspect(await errorOf(500))).toContain('The outcome is not known yet.')
+      forgetKeys()
+      expect(inspect(await errorOf(500))).toContain('may have expired at the provider. It is not retried.')
+      expect(provider.effects).toHaveLength(1)
+    },
+  )
 
   test('refunds once when two processes call concurrently', { tags: ['full', ...length.tags] }, async () => {
     const { sdk, provider, start } = await setUp(name)
@@ -102,16 +106,20 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
     expect(provider.effects).toHaveLength(1)
   })
 
-  test("throws the SDK's own error on a rejection, and accepts corrected parameters", length, async () => {
-    const { sdk, provider, errorOf } = await setUp(name)
-    const error = await errorOf(TOO_MUCH)
-    expect(sdk.statusOf(error)).toBe(facts[name].refusal[0])
-    expect(inspect(error)).toContain('too much')
-    expect(await sdk.refund(500, KEY)).toBe('re_1')
-    expect(provider.effects).toHaveLength(1)
-  })
+  test(
+    "throws the SDK's own error on a rejection, and accepts corrected parameters",
+    { ...length, tags: 'full' },
+    async () => {
+      const { sdk, provider, errorOf } = await setUp(name)
+      const error = await errorOf(TOO_MUCH)
+      expect(sdk.statusOf(error)).toBe(facts[name].refusal[0])
+      expect(inspect(error)).toContain('too much')
+      expect(await sdk.refund(500, KEY)).toBe('re_1')
+      expect(provider.effects).toHaveLength(1)
+    },
+  )
 
-  test('keeps the outcome unknown after a cached 500', length, async () => {
+  test('keeps the outcome unknown after a cached 500', { ...length, tags: 'full' }, async () => {
     const { provider, errorOf } = await setUp(name, 2)
     provider.after = () => 'fail'
     expect(inspect(await errorOf(500))).toMatch(/The outcome is (?:unknown|not known yet)/)
@@ -120,17 +128,21 @@ describe.for(Object.keys(sdks) as SdkName[])('%s', { timeout: 90_000 }, (name) =
     expect(provider.effects).toHaveLength(1)
   })
 
-  test("throws the SDK's own error when a key is reused with different parameters", length, async () => {
-    const { sdk, provider, errorOf } = await setUp(name)
-    await sdk.refund(500, KEY)
-    forgetKeys()
-    const error = await errorOf(600)
-    expect(sdk.statusOf(error)).toBeOneOf([400, 409, 422])
-    expect(inspect(error)).toMatch(/was used for another request: \w+ differs. Nothing was sent/)
-    expect(provider.effects).toHaveLength(1)
-  })
+  test(
+    "throws the SDK's own error when a key is reused with different parameters",
+    { ...length, tags: 'full' },
+    async () => {
+      const { sdk, provider, errorOf } = await setUp(name)
+      await sdk.refund(500, KEY)
+      forgetKeys()
+      const error = await errorOf(600)
+      expect(sdk.statusOf(error)).toBeOneOf([400, 409, 422])
+      expect(inspect(error)).toMatch(/was used for another request: \w+ differs. Nothing was sent/)
+      expect(provider.effects).toHaveLength(1)
+    },
+  )
 
-  test('passes through a random key, a GET and a file upload', length, async () => {
+  test('passes through a random key, a GET and a file upload', { ...length, tags: 'full' }, async () => {
     const { sdk, provider, passed } = await setUp(name)
     const key = '6f1c2c8e-0000-4000-9000-000000000001'
 

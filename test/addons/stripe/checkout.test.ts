@@ -298,7 +298,7 @@ describe('after a declined card', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('a card still pays after ten declines', async () => {
+  test('a card still pays after ten declines', { tags: 'full' }, async () => {
     const shop = openShop()
     const page = shop.newPage()
     for (let times = 0; times < 10; times += 1)
@@ -354,7 +354,7 @@ describe('does not charge again days later', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('does not charge again five days after a lost response', async () => {
+  test('does not charge again five days after a lost response', { tags: 'full' }, async () => {
     const shop = openShop()
     const offline = losingReplies(shop)
     expect(await press(shop, shop.newPage({ fetch: offline }))).toMatchObject({ status: 'unknown' })
@@ -486,27 +486,31 @@ test.each([
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('never charges a card submitted offline after the customer has switched to another card', async () => {
-  const shop = openShop()
-  let isOffline = true
-  const fetch = (async (url: string, init: RequestInit) => {
-    if (isOffline) throw new TypeError('fetch failed')
-    return await shop.payments.handle(new Request(url, init))
-  }) as typeof globalThis.fetch
-  const page = shop.newPage({ fetch })
+test(
+  'never charges a card submitted offline after the customer has switched to another card',
+  { tags: 'full' },
+  async () => {
+    const shop = openShop()
+    let isOffline = true
+    const fetch = (async (url: string, init: RequestInit) => {
+      if (isOffline) throw new TypeError('fetch failed')
+      return await shop.payments.handle(new Request(url, init))
+    }) as typeof globalThis.fetch
+    const page = shop.newPage({ fetch })
 
-  expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
+    expect(await press(shop, page)).toMatchObject({ status: 'unknown' })
 
-  isOffline = false
-  expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
+    isOffline = false
+    expect(await press(shop, page, 'pm_card_chargeDeclined')).toMatchObject({ status: 'rejected' })
 
-  page.start()
-  await advanceTime(3_600_000)
-  expect(shop.stripe.ledger.charges).toHaveLength(0)
-  await page.close()
-})
+    page.start()
+    await advanceTime(3_600_000)
+    expect(shop.stripe.ledger.charges).toHaveLength(0)
+    await page.close()
+  },
+)
 
-test('does not send a week-old payment attempt on the next visit', async () => {
+test('does not send a week-old payment attempt on the next visit', { tags: 'full' }, async () => {
   const shop = openShop()
   let isOffline = true
   const fetch = (async (url: string, init: RequestInit) => {
@@ -554,7 +558,7 @@ test('pays an invoice that is five days old', async () => {
   expect(shop.stripe.ledger.charges).toHaveLength(1)
 })
 
-test('charges once when a guest loses the response, signs in and pays again', async () => {
+test('charges once when a guest loses the response, signs in and pays again', { tags: 'full' }, async () => {
   const shop = openShop()
   const offline = losingReplies(shop)
   await press(shop, shop.newPage({ fetch: offline }))

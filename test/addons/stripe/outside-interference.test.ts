@@ -136,8 +136,8 @@ describe('runs onPaid once when support records a payment before the backend see
   )
 })
 
-describe('a saved card that Stripe rejects with 400', () => {
-  test('does not retry the card in the background after returning "declined"', { tags: 'full' }, async () => {
+describe('a saved card that Stripe rejects with 400', { tags: 'full' }, () => {
+  test('does not retry the card in the background after returning "declined"', async () => {
     const shop = openShop()
     let refuses = true
     const fetch = (async (url: string, init: RequestInit) => {
@@ -162,7 +162,7 @@ describe('a saved card that Stripe rejects with 400', () => {
     await payments.close()
   })
 
-  test('runs onFailed once if the worker has died', { tags: 'full' }, async () => {
+  test('runs onFailed once if the worker has died', async () => {
     const shop = openShop()
     const error = { type: 'invalid_request_error', code: 'payment_method_mandate_missing', message: 'No mandate.' }
     const rent = { ...chairs, customer: 'cus_1', paymentMethod: shop.stripe.saveCard('pm_card_visa', 'cus_1') }
@@ -231,7 +231,7 @@ describe('after the journal is lost', () => {
     expect(shop.stripe.ledger.charges).toHaveLength(1)
   })
 
-  test('neither reports "not paid" nor charges while Stripe is unreachable', async () => {
+  test('neither reports "not paid" nor charges while Stripe is unreachable', { tags: 'full' }, async () => {
     const shop = openShop()
 
     expect(await press(shop)).toMatchObject({ status: 'succeeded' })
@@ -299,7 +299,7 @@ describe('a reused order ID', () => {
   })
 })
 
-test('an order that never reached Stripe expires, and can be paid later', async () => {
+test('an order that never reached Stripe expires, and can be paid later', { tags: 'full' }, async () => {
   const shop = openShop()
   const down = loseRequest()
   shop.stripe.faults.add(down)

@@ -58,7 +58,7 @@ describe.each([
       ['fails', () => Promise.reject(new TypeError('fetch failed'))],
       ['hangs', () => new Promise<Response>(() => {})],
     ]),
-  )('stays open, and is retried, if the look-up %s', async (_, respond) => {
+  )('stays open, and is retried, if the look-up %s', { tags: 'full' }, async (_, respond) => {
     const { billing, results, server } = openShop(respond)
 
     await settled(buy(billing))

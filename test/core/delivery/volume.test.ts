@@ -197,10 +197,12 @@ describe('maxBacklog', () => {
     return { billing, countOpen }
   }
 
-  test.each([
-    ['on a server', undefined, 1_000_000],
-    ['in a page', new URL(BASE_URL), 100_000],
-  ])('has its default %s', async (_, location, limit) => {
+  test.each(
+    casesOfRun([
+      ['on a server', undefined, 1_000_000],
+      ['in a page', new URL(BASE_URL), 100_000],
+    ]),
+  )('has its default %s', async (_, location, limit) => {
     vi.stubGlobal('location', location)
     onTestFinished(() => void vi.unstubAllGlobals())
     const { billing } = setUpBacklog(limit - 1, 1)

@@ -4,7 +4,7 @@ import { expect, test } from 'vitest'
 import { defaultJournal } from '../../../src/journals/default-none.ts'
 import { coffee, setUp } from '../../support/world.ts'
 
-test('does not say that an operation may be stored in a journal that never opened', async () => {
+test('does not say that an operation may be stored in a journal that never opened', { tags: 'full' }, async () => {
   const journal = sqliteJournal({ path: tmpdir() })
 
   const charging = setUp({ journal }).billing.charge(coffee, { operationId: 'order-1' })

@@ -117,7 +117,7 @@ describe('with start()', () => {
     expect(fakeApi.ledger.requests.length - 10).toBeLessThanOrEqual(12)
   })
 
-  test('does not read a long backlog again during an outage, but finds new entries', async () => {
+  test('does not read a long backlog again during an outage, but finds new entries', { tags: 'full' }, async () => {
     let lists = 0
     const journal = interceptJournal(memoryJournal(), ({ method }, run) => {
       if (method === 'listDeliverable') lists += 1
@@ -188,7 +188,7 @@ describe('a cron job', () => {
       ['get a 500', status(500, isBroken)],
       ['hang', stall(isBroken)],
     ]),
-  )('with time for the new writes sends them ahead of old ones that %s', async (_name, fault) => {
+  )('with time for the new writes sends them ahead of old ones that %s', { tags: 'full' }, async (_name, fault) => {
     const world = setUp({ fakeApi: { latencyMs: 500, faults: [fault] } })
     await leave(world, unreachable, 'broken', 100)
     await leave(world, signedOut, 'good', 24)
@@ -264,6 +264,7 @@ describe.each(['client', 'tenants'])('a %s without credentials', (kind) => {
 
   test.each(casesOfRun([true, false]))(
     'sends them as soon as a new write finds a key (background: %s)',
+    { tags: 'full' },
     async (background) => {
       const { billing, client, ledger, provider } = await setUpBacklog()
       billing.start()

@@ -121,7 +121,7 @@ describe.each<Runner>(['resume', 'start'])('tenants.%s()', (runner) => {
       { hanging: 5, maxMs: { resume: 5000, start: 5000 } },
       { hanging: 10, maxMs: { resume: 35_000, start: 3.5 * MINUTE_MS } },
     ]),
-  )('bounds the delay behind $hanging tenants that hang', async ({ hanging, maxMs }) => {
+  )('bounds the delay behind $hanging tenants that hang', { tags: 'full' }, async ({ hanging, maxMs }) => {
     const { server, store, run } = setUp()
     await store(listScopes(hanging, 'bad'), 2)
     await store(listScopes(40), 2)

@@ -140,7 +140,7 @@ test('setting the clock back does not stall the backlog', { tags: 'full' }, asyn
   })
 })
 
-test('does not poll the journal rapidly for calls queued behind a hanging request', async () => {
+test('does not poll the journal rapidly for calls queued behind a hanging request', { tags: 'full' }, async () => {
   const world = setUp({ fakeApi: { faults: [stall({ request: 1 })] } })
   let calls = 0
   const journal = interceptJournal(world.journal, (_call, run) => {

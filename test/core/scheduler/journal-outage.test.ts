@@ -118,7 +118,7 @@ describe.for(casesOfRun(['clients', 'tenants'] as const))('%s on one journal', (
     expect(lines).toEqual([])
   })
 
-  test('log the next outage after they were replaced during one', async () => {
+  test('log the next outage after they were replaced during one', { tags: 'full' }, async () => {
     const { runFor, close, start } = await setUpWorker(kind)
     await runFor(5, refuse)
     await close()

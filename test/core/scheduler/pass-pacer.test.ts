@@ -283,15 +283,19 @@ describe('a pass ends', () => {
       [503, 30, 50_000, MINUTE_MS],
       [503, 30, 200_000, 5 * MINUTE_MS],
     ]),
-  )('only after a %i with Retry-After: %i that lasts %i ms, given %i ms', async (status, seconds, ms, deadlineMs) => {
-    const endsAtMs = Date.now() + ms
-    const { open, server, store } = setUpServer(() => (Date.now() < endsAtMs ? reject(status, seconds) : undefined))
-    await store(30)
-    await settled(open().resume({ deadlineMs }))
-    expect(server.billed.length).toBeGreaterThan(0)
-  })
+  )(
+    'only after a %i with Retry-After: %i that lasts %i ms, given %i ms',
+    { tags: 'full' },
+    async (status, seconds, ms, deadlineMs) => {
+      const endsAtMs = Date.now() + ms
+      const { open, server, store } = setUpServer(() => (Date.now() < endsAtMs ? reject(status, seconds) : undefined))
+      await store(30)
+      await settled(open().resume({ deadlineMs }))
+      expect(server.billed.length).toBeGreaterThan(0)
+    },
+  )
 
-  test('soon if its entries were limited while background delivery billed others', async () => {
+  test('soon if its entries were limited while background delivery billed others', { tags: 'full' }, async () => {
     const billing = setUpServer((event) => (event % 5 === 2 ? reject() : undefined)).open()
     await record(billing, 50)
     for (let step = 0; step < 20; step += 1) await advanceTime(LATENCY_MS)

@@ -30,7 +30,7 @@ test('without start(), sends an entry that was created first but stored last', a
   expect(fakeApi.ledger.effects).toHaveLength(3)
 })
 
-test('one slow request does not hold up the queue', async () => {
+test('one slow request does not hold up the queue', { tags: 'full' }, async () => {
   const fakeApi = createFakeApi()
   const fetch = async (url: string, init: RequestInit): Promise<Response> => {
     await sleep((init.body as string).includes('slow') ? 20_000 : 10)

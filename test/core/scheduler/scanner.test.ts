@@ -6,7 +6,7 @@ import { advanceTime, settled, setUp, virtualTime } from '../../support/world.ts
 
 virtualTime()
 
-test('finds a new entry without reading the start of a long backlog again', async () => {
+test('finds a new entry without reading the start of a long backlog again', { tags: 'full' }, async () => {
   const journal = memoryJournal()
   const list = vi.spyOn(journal, 'listDeliverable')
   const { anotherClient } = setUp({ journal })
@@ -49,21 +49,25 @@ test('reads a long backlog from its start when an old entry was reopened', async
   expect(listed).toContainEqual(expect.objectContaining({ operationId: 'job-0' }))
 })
 
-test('does not reread the long backlog of a shared journal while credentials are missing', async () => {
-  const journal = Object.assign(memoryJournal(), { watchDeliverable: () => () => {} })
-  const list = vi.spyOn(journal, 'listDeliverable')
-  const { billing, anotherClient } = setUp({
-    journal,
-    client: { credentials: () => Promise.reject(new Error('Signed out.')) },
-  })
-  const record = (job: number) => billing.recordUsage({ meter: 'sms', quantity: 1 }, { operationId: `job-${job}` })
+test(
+  'does not reread the long backlog of a shared journal while credentials are missing',
+  { tags: 'full' },
+  async () => {
+    const journal = Object.assign(memoryJournal(), { watchDeliverable: () => () => {} })
+    const list = vi.spyOn(journal, 'listDeliverable')
+    const { billing, anotherClient } = setUp({
+      journal,
+      client: { credentials: () => Promise.reject(new Error('Signed out.')) },
+    })
+    const record = (job: number) => billing.recordUsage({ meter: 'sms', quantity: 1 }, { operationId: `job-${job}` })
 
-  await settled(Promise.all(Array.from({ length: getPageSize(0) + 1 }, (_, job) => record(job))))
-  anotherClient().start()
-  await advanceTime(MINUTE_MS)
-  expect(list).toHaveBeenCalled()
+    await settled(Promise.all(Array.from({ length: getPageSize(0) + 1 }, (_, job) => record(job))))
+    anotherClient().start()
+    await advanceTime(MINUTE_MS)
+    expect(list).toHaveBeenCalled()
 
-  list.mockClear()
-  await advanceTime(MINUTE_MS)
-  expect(list).not.toHaveBeenCalled()
-})
+    list.mockClear()
+    await advanceTime(MINUTE_MS)
+    expect(list).not.toHaveBeenCalled()
+  },
+)

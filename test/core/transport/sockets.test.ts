@@ -36,6 +36,7 @@ describe.each<[string, typeof fetch | undefined, object]>([
 ])('%s', (_way, fetchOfUser, whenDown) => {
   test.each(casesOfRun(['close', 'drop'] as const))(
     'sends consecutive operations over connections that the server ends (%s)',
+    { tags: 'full' },
     async (connections) => {
       await using world = await over(fetchOfUser, [], { connections })
 

@@ -203,7 +203,7 @@ for (const version of ['mongoose', 'mongoose-5']) {
   })
 }
 
-test('features that need PostgreSQL say so', async () => {
+test('features that need PostgreSQL say so', { tags: 'full' }, async () => {
   const connection = await connect().asPromise()
   const { billing, journal } = setUp({ journal: mongoJournal(connection) })
   const pool = connection as never

@@ -93,7 +93,7 @@ async function loseResponse(command: string): Promise<void> {
 }
 
 describe('writes', () => {
-  test('keeps all revisions in one document, and needs one command for the first', async () => {
+  test('keeps all revisions in one document, and needs one command for the first', { tags: 'full' }, async () => {
     await journal.insert(first, [])
     expect(commands.map(({ commandName }) => commandName)).toEqual(['insert'])
     await store(second)
@@ -138,7 +138,7 @@ describe('writes', () => {
       ['mongoose', {}],
       ['mongoose-5', { useNewUrlParser: true, useUnifiedTopology: true }],
     ]),
-  )('overrides the write concern and read concern of %s', async (name, options) => {
+  )('overrides the write concern and read concern of %s', { tags: 'full' }, async (name, options) => {
     const library: typeof mongoose = createRequire(import.meta.url)(name)
     const url = `mongodb://root:root@127.0.0.1:${server.port}/shop?authSource=admin&w=majority&journal=false&readConcernLevel=local`
     const connection = library.createConnection(url, { ...options, monitorCommands: true })
@@ -162,7 +162,7 @@ describe('writes', () => {
     })
   })
 
-  test('sends nothing for a body that is too large for a document', async () => {
+  test('sends nothing for a body that is too large for a document', { tags: 'full' }, async () => {
     const { billing, fakeApi } = setUp({ journal })
     const encode = () => ({ body: 'x'.repeat(9 * 2 ** 20), contentType: 'text/plain' })
     const upload = { ...jsonWrite({ kind: 'upload', path: 'uploads' }), encode }
@@ -204,16 +204,15 @@ describe('the check for a standalone server', () => {
     expect(listSent()).toEqual(['check', STANDALONE, STANDALONE])
   })
 
-  test.each<mongo.MongoClientOptions>([{ promoteValues: false }, { serverApi: { version: '1', strict: true } }])(
-    'covers the indexes and the header of a new journal, with %j',
-    async (options) => {
-      await using other = await MongoClient.connect(server.url, { ...ROOT, ...options, monitorCommands: true })
-      other.on('commandStarted', (event) => commands.push(event))
+  test.each(
+    casesOfRun<mongo.MongoClientOptions>([{ promoteValues: false }, { serverApi: { version: '1', strict: true } }]),
+  )('covers the indexes and the header of a new journal, with %j', async (options) => {
+    await using other = await MongoClient.connect(server.url, { ...ROOT, ...options, monitorCommands: true })
+    other.on('commandStarted', (event) => commands.push(event))
 
-      await mongoJournal(other.db(crypto.randomUUID())).getByKey('open')
-      expect(listSent()).toEqual(['check', STANDALONE, STANDALONE])
-    },
-  )
+    await mongoJournal(other.db(crypto.randomUUID())).getByKey('open')
+    expect(listSent()).toEqual(['check', STANDALONE, STANDALONE])
+  })
 
   test.each([13, 72, 115, 246])('keeps the majority after error %i', async (errorCode) => {
     await fail(['aggregate'], { errorCode })
@@ -235,17 +234,21 @@ describe('the check for a standalone server', () => {
     expect(listSent()).toEqual([MAJORITY])
   })
 
-  test('is retried if the server does not respond', async () => {
+  test('is retried if the server does not respond', { tags: 'full' }, async () => {
     await fail(['aggregate'], { closeConnection: true })
     await journal.insert(first, [])
     expect(listSent()).toEqual(['check', 'check', STANDALONE])
   })
 
-  test("does not take another caller's equal replacement for its own after a failed check", async () => {
-    await mongoJournal(database).insert(bump(first), [])
-    await fail(['aggregate'], { closeConnection: true })
-    expect(await journal.replace(bump(first))).toBe(false)
-  })
+  test(
+    "does not take another caller's equal replacement for its own after a failed check",
+    { tags: 'full' },
+    async () => {
+      await mongoJournal(database).insert(bump(first), [])
+      await fail(['aggregate'], { closeConnection: true })
+      expect(await journal.replace(bump(first))).toBe(false)
+    },
+  )
 
   test('runs again before a write is retried', async () => {
     await fail(['insert'], { errorCode: 6 })
@@ -273,18 +276,20 @@ describe.each([
   ['a lost response', loseResponse],
   ['a wtimeout', (command: string) => fail([command], WTIMEOUT)],
 ])('after %s', (_, disturb) => {
-  test.each(['insert', 'update'])('charges once if it was of the %s', async (command) => {
+  test.each(casesOfRun(['insert', 'update']))('charges once if it was of the %s', async (command) => {
     await disturb(command)
     const { billing, fakeApi } = setUp({ journal })
     expect((await billing.charge(coffee, { operationId: 'order-1' })).status).toBe('succeeded')
     expect(fakeApi.ledger.requests).toHaveLength(1)
   })
 
-  test.each([
-    ['revision', 'update', () => journal.insert(second, [first]), { inserted: true }, [first, second]],
-    ['replacement', 'update', () => journal.replace(bump(first)), true, [bump(first)]],
-    ['removal', 'delete', () => journal.remove([first]), true, []],
-  ])('recognizes its own %s', async (_name, command, write, result, stored) => {
+  test.each(
+    casesOfRun([
+      ['revision', 'update', () => journal.insert(second, [first]), { inserted: true }, [first, second]],
+      ['replacement', 'update', () => journal.replace(bump(first)), true, [bump(first)]],
+      ['removal', 'delete', () => journal.remove([first]), true, []],
+    ]),
+  )('recognizes its own %s', async (_name, command, write, result, stored) => {
     await store(first)
     await disturb(command)
     expect(await write()).toEqual(result)
@@ -297,7 +302,7 @@ describe.each([
     expect(await journal.insert(first, [])).toEqual({ inserted: false, found: [first] })
   })
 
-  test("does not take another caller's replacement for its own", async () => {
+  test("does not take another caller's replacement for its own", { tags: 'full' }, async () => {
     await store(bump(first))
     await disturb('update')
     expect(await journal.replace({ ...bump(first), misses: 1 })).toBe(false)
@@ -405,7 +410,7 @@ describe('opening', () => {
     expect((await mongoJournal(database).list({}, 1)).entries).toEqual([first])
   })
 
-  test('reads with the role `read`, and names the role that a write needs', async () => {
+  test('reads with the role `read`, and names the role that a write needs', { tags: 'full' }, async () => {
     await store(first)
 
     await database.command({ createUser: 'support', pwd: 'secret', roles: ['read'] })
@@ -432,7 +437,7 @@ describe('opening', () => {
     })
   })
 
-  test('works on a connection with `promoteValues: false`', async () => {
+  test('works on a connection with `promoteValues: false`', { tags: 'full' }, async () => {
     const unpromoted = await MongoClient.connect(server.url, { ...ROOT, promoteValues: false })
     onTestFinished(() => unpromoted.close())
     journal = mongoJournal(unpromoted.db('unpromoted'))

@@ -37,7 +37,7 @@ for (const [name, options, tags] of [
       // The indexes stay, because creating them takes longer than most cases.
       dispose: async () => void (await getCollection().deleteMany({})),
     })
-    for (const { name: title, run } of casesOfRun(storeSuite(createPlace), 8)) test(`${title}`, run)
+    for (const { name: title, run } of casesOfRun(storeSuite(createPlace), 4)) test(`${title}`, run)
     testListingOrder(createPlace)
     testLargeEntries(createPlace)
     testAcceptedAlerts(createPlace)

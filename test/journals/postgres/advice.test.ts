@@ -142,7 +142,7 @@ test.each(
       'ALTER TABLE billonce.renamed RENAME TO billonce_entries',
     ],
   ]),
-)('a renamed %s is moved back', async (_name, rename, moveBack) => {
+)('a renamed %s is moved back', { tags: 'full' }, async (_name, rename, moveBack) => {
   const running = open()
   await shop.pay('paid', running)
   await shop.queue('waiting')
@@ -172,7 +172,7 @@ test('a dropped schema is restored, and its waiting writes are looked up', { tag
   await shop.expectBilledOnce(['paid', 'waiting', 'paid-since'], ['paid-since'])
 })
 
-describe('the privileges that the error names are sufficient', () => {
+describe('the privileges that the error names are sufficient', { tags: 'full' }, () => {
   async function readPrivileges(pattern: RegExp): Promise<string | undefined> {
     const message = await shop.pay('new', openRestricted()).catch(String)
     return String(message).match(pattern)?.join()
@@ -182,7 +182,7 @@ describe('the privileges that the error names are sufficient', () => {
     shop = new RepairShop(openRestricted)
   })
 
-  test('to use the tables', { tags: 'full' }, async () => {
+  test('to use the tables', async () => {
     await shop.pay('paid', open())
     await shop.queue('waiting', open())
 

@@ -148,7 +148,7 @@ describe('the reads of the journal and the ledger', () => {
     return { findCharge: () => billing.find({ key }), readBalance: () => credits.balance('ada') }
   }
 
-  test('do not wait for locked rows', async () => {
+  test('do not wait for locked rows', { tags: 'full' }, async () => {
     const { findCharge, readBalance } = await lockTables((table) => `SELECT FROM ${table} FOR UPDATE`)
 
     expect(await findCharge()).toMatchObject({ status: 'succeeded' })

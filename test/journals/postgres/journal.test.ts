@@ -6,6 +6,7 @@ import { toKeyId } from '../../../src/journals/postgres/sql/statements.ts'
 import type { JournalStore } from '../../../src/core/journal/store.ts'
 import { storeSuite } from '../../../src/testing/store-suite.ts'
 import type { StoreLocation } from '../../../src/testing/store-suite.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { findBouncer, newDatabase, startBouncer } from '../../support/postgres.ts'
 import type { Bouncer, PostgresServer } from '../../support/postgres.ts'
 import {
@@ -69,7 +70,11 @@ async function admin<T>(use: (client: pg.Client) => Promise<T>): Promise<T> {
 }
 
 describe('postgresJournal', () => {
-  for (const { name, run } of storeSuite(() => placeAt(() => server.url))) test(`${name}`, run)
+  for (const { name, run } of casesOfRun(
+    storeSuite(() => placeAt(() => server.url)),
+    8,
+  ))
+    test(`${name}`, run)
   testListingOrder(() => placeAt(() => server.url))
   testLargeEntries(() => placeAt(() => server.url))
   testAcceptedAlerts(() => placeAt(() => server.url))

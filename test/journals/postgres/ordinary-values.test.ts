@@ -14,7 +14,7 @@ import { coffee, setUp } from '../../support/world.ts'
 const ledgers = useLedgers(newDatabase)
 
 describe.each(MONGOOSE_VALUES)('with $version', ({ id, document }) => {
-  test('enqueueIn stores the operation of the plain values', async () => {
+  test('enqueueIn stores the operation of the plain values', { tags: 'full' }, async () => {
     const { pool, schema } = ledgers.setUp()
     const { billing, fakeApi } = setUp({ journal: postgresJournal({ pool, schema }) })
     onTestFinished(() => billing.close())

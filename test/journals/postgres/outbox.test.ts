@@ -126,7 +126,7 @@ test('hides the entry and sends nothing until the commit', { tags: 'full' }, asy
   expect(fakeApi.ledger.effects).toHaveLength(1)
 })
 
-test.each(['ROLLBACK', 'a lost connection'] as const)(
+test.each(casesOfRun(['ROLLBACK', 'a lost connection'] as const))(
   'stores neither the order nor the charge after %s',
   async (how) => {
     const billing = client()
@@ -195,7 +195,7 @@ test('validates built-in and custom writes, and derives the same keys as a direc
 })
 
 describe('enqueueing an existing operation', () => {
-  test('throws on different parameters and leaves the transaction usable', async () => {
+  test('throws on different parameters and leaves the transaction usable', { tags: 'full' }, async () => {
     const billing = client()
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
@@ -220,7 +220,7 @@ describe('enqueueing an existing operation', () => {
     expect(events.map(({ type }) => type)).toEqual(['conflict', 'revision-refused'])
   })
 
-  test('returns the outcome of a final entry, and queued for an open one', async () => {
+  test('returns the outcome of a final entry, and queued for an open one', { tags: 'full' }, async () => {
     const billing = client()
 
     const made = await billing.charge(coffee, { operationId: 'order-1' })
@@ -260,7 +260,7 @@ describe('enqueueing an existing operation', () => {
     },
   )
 
-  test('ignores an invisible character in the ID, and emits suspicious-id', async () => {
+  test('ignores an invisible character in the ID, and emits suspicious-id', { tags: 'full' }, async () => {
     const billing = client()
     const events: BillingEvent[] = []
     billing.subscribe((event) => events.push(event))
@@ -386,29 +386,33 @@ describe('an unusable transaction', () => {
   })
 })
 
-test('exposes SQLSTATE 40001 on a serialization failure, and a retry gets the existing entry', async () => {
-  const billing = client()
+test(
+  'exposes SQLSTATE 40001 on a serialization failure, and a retry gets the existing entry',
+  { tags: 'full' },
+  async () => {
+    const billing = client()
 
-  await billing.find({ key: 'k' })
-  const [one, two] = [await begin(), await begin()]
-  for (const transaction of [one, two]) {
-    await transaction.query('SET TRANSACTION ISOLATION LEVEL SERIALIZABLE')
-    await transaction.query('SELECT FROM orders')
-  }
-  const first = await place(billing, 'order-1')(one)
-  await end(one, 'COMMIT')
-  const late = await enqueueIn(billing, two, 'charge', coffee, { operationId: 'order-1' }).catch(
-    (reason: unknown) => reason,
-  )
-  expect(late).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'timeout', cause: { code: '40001' } })
+    await billing.find({ key: 'k' })
+    const [one, two] = [await begin(), await begin()]
+    for (const transaction of [one, two]) {
+      await transaction.query('SET TRANSACTION ISOLATION LEVEL SERIALIZABLE')
+      await transaction.query('SELECT FROM orders')
+    }
+    const first = await place(billing, 'order-1')(one)
+    await end(one, 'COMMIT')
+    const late = await enqueueIn(billing, two, 'charge', coffee, { operationId: 'order-1' }).catch(
+      (reason: unknown) => reason,
+    )
+    expect(late).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'timeout', cause: { code: '40001' } })
 
-  await end(two, 'ROLLBACK')
-  const again = await inTransaction((transaction) =>
-    enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-1' }),
-  )
-  expect(again).toMatchObject({ status: 'queued', key: first.key })
-  expect(await listAllEntries(billing)).toHaveLength(1)
-})
+    await end(two, 'ROLLBACK')
+    const again = await inTransaction((transaction) =>
+      enqueueIn(billing, transaction, 'charge', coffee, { operationId: 'order-1' }),
+    )
+    expect(again).toMatchObject({ status: 'queued', key: first.key })
+    expect(await listAllEntries(billing)).toHaveLength(1)
+  },
+)
 
 test('reports a snapshot that predates the tables as unavailable, not as damaged', async () => {
   const billing = client()

@@ -102,7 +102,7 @@ describe('a call at a full pool', () => {
   )
 })
 
-describe('after a freeze has killed all ten idle connections', () => {
+describe('after a freeze has killed all ten idle connections', { tags: 'full' }, () => {
   /** The pool cannot know that a connection is dead until it is used. */
   async function freeze(pool: pg.Pool): Promise<void> {
     const reset = Object.assign(new Error('read ECONNRESET'), { code: 'ECONNRESET' })
@@ -115,7 +115,7 @@ describe('after a freeze has killed all ten idle connections', () => {
   test.each([
     ['pg', (pool: pg.Pool): PostgresPool => pool],
     ['a wrapper', (pool: pg.Pool): PostgresPool => ({ connect: () => pool.connect() })],
-  ])('a charge and a transaction succeed on a pool of %s', { tags: 'full' }, async (_, wrap) => {
+  ])('a charge and a transaction succeed on a pool of %s', async (_, wrap) => {
     const pool = openPool()
     const journal = postgresJournal({ pool: wrap(pool), schema })
     const { billing, fakeApi } = setUp({ journal })
@@ -131,7 +131,7 @@ describe('after a freeze has killed all ten idle connections', () => {
     expect(work).toHaveBeenCalledTimes(1)
   })
 
-  test("the inbox's first and later requests succeed", { tags: 'full' }, async () => {
+  test("the inbox's first and later requests succeed", async () => {
     const pool = openPool()
     const inbox = createInbox({ pool, schema })
     for (const key of ['first', 'second']) {
@@ -163,7 +163,7 @@ describe('behind a cache of reads', () => {
   }
   const order = { ...chairs, paymentMethod: 'pm_card_visa' }
 
-  test("no read is cached by Hyperdrive's rules", async () => {
+  test("no read is cached by Hyperdrive's rules", { tags: 'full' }, async () => {
     const pool = openCachingPool((text) => !text.includes('now()'))
     const shop = openShop({ journal: postgresJournal({ pool, schema }) })
 
@@ -195,7 +195,7 @@ describe('behind a cache of reads', () => {
     },
   )
 
-  test('a read that is stale only briefly is repeated', async () => {
+  test('a read that is stale only briefly is repeated', { tags: 'full' }, async () => {
     const pool = openCachingPool((text) => text.includes('for_id'))
     const journal = postgresJournal({ pool, schema })
     const entry = sampleEntry()

@@ -106,25 +106,33 @@ describe.each([
 })
 
 describe('a journal without a schema', () => {
-  test('does not start empty while public has entries, and opens them after move-tables', async () => {
-    await write()
-    await expect(write({})).rejects.toThrow('set the schema option to public')
+  test(
+    'does not start empty while public has entries, and opens them after move-tables',
+    { tags: 'full' },
+    async () => {
+      await write()
+      await expect(write({})).rejects.toThrow('set the schema option to public')
+
+      await run('move-tables', '--stopped')
+      expect(await write({})).toMatchObject({ inserted: false, found: [{ state: 'unknown' }] })
+    },
+  )
+})
+
+test(
+  'move-tables brings an inbox and a ledger to a journal that is in billonce already',
+  { tags: 'full' },
+  async () => {
+    await write({})
+    await receive()
+    await grant()
 
     await run('move-tables', '--stopped')
-    expect(await write({})).toMatchObject({ inserted: false, found: [{ state: 'unknown' }] })
-  })
-})
 
-test('move-tables brings an inbox and a ledger to a journal that is in billonce already', async () => {
-  await write({})
-  await receive()
-  await grant()
-
-  await run('move-tables', '--stopped')
-
-  expect((await receive({})).headers.get('idempotent-replayed')).toBe('true')
-  expect(await grant({})).toMatchObject({ balance: 5, isRepeat: true })
-})
+    expect((await receive({})).headers.get('idempotent-replayed')).toBe('true')
+    expect(await grant({})).toMatchObject({ balance: 5, isRepeat: true })
+  },
+)
 
 describe('the command line', () => {
   const listIds = async (): Promise<unknown[]> =>
@@ -146,7 +154,7 @@ describe('the command line', () => {
     expect((await run('list')).stderr).toContain('--schema billonce')
   })
 
-  test('move-tables only says to stop every process, unless that is confirmed', async () => {
+  test('move-tables only says to stop every process, unless that is confirmed', { tags: 'full' }, async () => {
     await write()
     expect(await run('move-tables')).toMatchObject({ code: 1, stderr: expect.stringMatching(/Stop every\s+process/) })
     expect(await listSchemas()).toEqual(['public'])

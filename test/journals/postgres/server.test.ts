@@ -230,10 +230,9 @@ describe('tables and migration', () => {
   )
 })
 
-describe('commits', () => {
+describe('commits', { tags: 'full' }, () => {
   test.skipIf(!isOurServer)(
     'an acknowledged write survives a server crash even with synchronous_commit off',
-    { tags: 'full' },
     async () => {
       const lazy = { options: '-c synchronous_commit=off' }
       const store = journal({}, lazy)
@@ -259,35 +258,30 @@ describe('commits', () => {
     },
   )
 
-  test(
-    'insert, replace and remove report success when only the commit response is lost',
-    { tags: 'full' },
-    async () => {
-      const proxy = await startProxy(server)
-      const store = journal({}, { connectionString: proxy.url })
+  test('insert, replace and remove report success when only the commit response is lost', async () => {
+    const proxy = await startProxy(server)
+    const store = journal({}, { connectionString: proxy.url })
 
-      await store.countOpen()
-      try {
-        proxy.cutAfter('insert_one')
-        expect(await store.insert(order(1), [])).toEqual({ inserted: true })
-        expect(proxy.cuts).toBe(1)
-        proxy.cutAfter('replace_one')
-        const second = order(1, { version: 2, state: 'succeeded' })
-        expect(await store.replace(second)).toBe(true)
-        expect(proxy.cuts).toBe(2)
-        proxy.cutAfter('DELETE FROM')
-        expect(await store.remove([second])).toBe(true)
-        expect(proxy.cuts).toBe(3)
-        expect(await journal().list({}, 10)).toEqual({ entries: [], unreadable: 0 })
-      } finally {
-        await proxy.stop()
-      }
-    },
-  )
+    await store.countOpen()
+    try {
+      proxy.cutAfter('insert_one')
+      expect(await store.insert(order(1), [])).toEqual({ inserted: true })
+      expect(proxy.cuts).toBe(1)
+      proxy.cutAfter('replace_one')
+      const second = order(1, { version: 2, state: 'succeeded' })
+      expect(await store.replace(second)).toBe(true)
+      expect(proxy.cuts).toBe(2)
+      proxy.cutAfter('DELETE FROM')
+      expect(await store.remove([second])).toBe(true)
+      expect(proxy.cuts).toBe(3)
+      expect(await journal().list({}, 10)).toEqual({ entries: [], unreadable: 0 })
+    } finally {
+      await proxy.stop()
+    }
+  })
 
   test.each(casesOfRun(['ECONNREFUSED', '57P03', '53300']))(
     'remembers that a commit is in doubt when reconnecting fails with %s',
-    { tags: 'full' },
     async (code) => {
       const proxy = await startProxy(server)
       const behind = poolOf({ connectionString: proxy.url })
@@ -322,7 +316,7 @@ describe('commits', () => {
     },
   )
 
-  test("does not mistake another writer's row for its own after a lost response", { tags: 'full' }, async () => {
+  test("does not mistake another writer's row for its own after a lost response", async () => {
     const proxy = await startProxy(server)
     const store = journal({}, { connectionString: proxy.url })
     const other = journal()
@@ -345,7 +339,7 @@ describe('commits', () => {
     }
   })
 
-  test('throws a typed error if every commit response is lost or never arrives', { tags: 'full' }, async () => {
+  test('throws a typed error if every commit response is lost or never arrives', async () => {
     const proxy = await startProxy(server)
     const store = journal({ timeoutMs: 1000 }, { connectionString: proxy.url })
 
@@ -494,10 +488,9 @@ describe('concurrent calls', () => {
   })
 })
 
-describe('an unavailable database', () => {
+describe('an unavailable database', { tags: 'full' }, () => {
   test.skipIf(!isOurServer)(
     'fails with fault unavailable while the server is down, and recovers afterwards',
-    { tags: 'full' },
     async () => {
       const store = journal()
 
@@ -513,7 +506,7 @@ describe('an unavailable database', () => {
     },
   )
 
-  test('rejects writes on a read-only database, but still reads', { tags: 'full' }, async () => {
+  test('rejects writes on a read-only database, but still reads', async () => {
     await journal().insert(order(1), [])
     const store = journal({}, { options: '-c default_transaction_read_only=on' })
     expect(await store.get(order(1).endpoint, order(1).key)).toEqual(order(1))
@@ -523,7 +516,7 @@ describe('an unavailable database', () => {
     expect(String(refused)).not.toContain('not known')
   })
 
-  test('reports statement_timeout as fault timeout', { tags: 'full' }, async () => {
+  test('reports statement_timeout as fault timeout', async () => {
     const store = journal({}, { statement_timeout: 300 })
     await store.insert(order(1), [])
     const blocker = await admin.connect()
@@ -533,29 +526,25 @@ describe('an unavailable database', () => {
     blocker.release()
   })
 
-  test(
-    "reports the server's connection limit as unavailable, and an exhausted pool as timeout",
-    { tags: 'full' },
-    async () => {
-      const role = `few_${schemas}`
+  test("reports the server's connection limit as unavailable, and an exhausted pool as timeout", async () => {
+    const role = `few_${schemas}`
 
-      await journal().countOpen()
-      await admin.query(`CREATE ROLE ${role} LOGIN CONNECTION LIMIT 1; GRANT ${role} TO CURRENT_USER`)
-      const url = new URL(server.url)
-      url.username = role
-      const holder = poolOf({ connectionString: url.href })
-      const held = await holder.connect()
-      expect(await faultOf(journal({}, { connectionString: url.href }).countOpen())).toBe('unavailable')
+    await journal().countOpen()
+    await admin.query(`CREATE ROLE ${role} LOGIN CONNECTION LIMIT 1; GRANT ${role} TO CURRENT_USER`)
+    const url = new URL(server.url)
+    url.username = role
+    const holder = poolOf({ connectionString: url.href })
+    const held = await holder.connect()
+    expect(await faultOf(journal({}, { connectionString: url.href }).countOpen())).toBe('unavailable')
 
-      held.release()
-      const small = poolOf({ max: 1 })
-      const only = await small.connect()
-      expect(await faultOf(journal({ pool: small, timeoutMs: 300 }).countOpen())).toBe('timeout')
+    held.release()
+    const small = poolOf({ max: 1 })
+    const only = await small.connect()
+    expect(await faultOf(journal({ pool: small, timeoutMs: 300 }).countOpen())).toBe('timeout')
 
-      only.release()
-      await admin.query(`DROP ROLE ${role}`)
-    },
-  )
+    only.release()
+    await admin.query(`DROP ROLE ${role}`)
+  })
 
   test.each([
     ['53100', 'full'],
@@ -565,7 +554,7 @@ describe('an unavailable database', () => {
     ['3D000', 'unavailable'],
     ['ECONNREFUSED', 'unavailable'],
     [undefined, 'unavailable'],
-  ])("maps error code %s to fault %s without leaking the server's message", { tags: 'full' }, async (code, fault) => {
+  ])("maps error code %s to fault %s without leaking the server's message", async (code, fault) => {
     const pool: PostgresPool = {
       // oxlint-disable-next-line typescript/require-await
       connect: async () => ({
@@ -915,7 +904,7 @@ async function roomIn(place: string): Promise<number> {
   return bavail * bsize
 }
 
-test("corrects a wrong local clock to the database server's time", async () => {
+test("corrects a wrong local clock to the database server's time", { tags: 'full' }, async () => {
   const store = journal()
 
   await store.clock?.look()
@@ -998,12 +987,12 @@ describe('two machines whose clocks differ by ten minutes', { tags: 'full' }, ()
   })
 })
 
-describe('session settings', () => {
+describe('session settings', { tags: 'full' }, () => {
   /** Reads all session settings, as the next user of the connection would see them. */
   const settingsOf = async (client: pg.Pool | pg.PoolClient): Promise<unknown> =>
     (await client.query(`SELECT name, setting FROM pg_settings WHERE name !~ '[.]' ORDER BY name`)).rows
 
-  test('returns pooled connections with unchanged settings, even after errors', { tags: 'full' }, async () => {
+  test('returns pooled connections with unchanged settings, even after errors', async () => {
     const options =
       '-c synchronous_commit=off -c lock_timeout=7s -c statement_timeout=61s -c search_path=elsewhere -c idle_in_transaction_session_timeout=62s'
     const pool = poolOf({ max: 1, options })
@@ -1038,7 +1027,7 @@ describe('session settings', () => {
     expect(pool.totalCount).toBe(1)
   })
 
-  test("does not change the settings of the caller's transaction", { tags: 'full' }, async () => {
+  test("does not change the settings of the caller's transaction", async () => {
     const pool = poolOf({ options: '-c synchronous_commit=off -c lock_timeout=7s' })
     const store = journal({ pool })
 
@@ -1234,14 +1223,14 @@ describe('single writes and stored procedures', () => {
   const dropProcedures = (): Promise<unknown> =>
     admin.query(`DROP PROCEDURE ${schema}.billonce_insert_one, ${schema}.billonce_replace_one`)
 
-  test('calls the procedures and leaves no prepared statement in the session', async () => {
+  test('calls the procedures and leaves no prepared statement in the session', { tags: 'full' }, async () => {
     const { pool, store, calls } = watched()
     await beginAndSettle(store, 1)
     expect(calls()).toBe(2)
     expect((await pool.query('SELECT FROM pg_prepared_statements')).rows).toEqual([])
   })
 
-  test('works without the procedures, and postgresJournalSql() adds them', async () => {
+  test('works without the procedures, and postgresJournalSql() adds them', { tags: 'full' }, async () => {
     await migratePostgresJournal(admin, { schema })
     await dropProcedures()
     const [before, after] = [watched(), watched()]
@@ -1252,7 +1241,7 @@ describe('single writes and stored procedures', () => {
     expect(after.calls()).toBe(2)
   })
 
-  test('falls back to plain statements if the procedures are dropped while running', async () => {
+  test('falls back to plain statements if the procedures are dropped while running', { tags: 'full' }, async () => {
     const { store, calls } = watched()
     await beginAndSettle(store, 1)
     await dropProcedures()
@@ -1261,7 +1250,7 @@ describe('single writes and stored procedures', () => {
     expect(calls()).toBe(4)
   })
 
-  test('writes to the right table after the schema was renamed', async () => {
+  test('writes to the right table after the schema was renamed', { tags: 'full' }, async () => {
     const old = `${schema}_old`
     await migratePostgresJournal(admin, { schema: old })
     await admin.query(`ALTER SCHEMA ${old} RENAME TO ${schema}`)
@@ -1270,7 +1259,7 @@ describe('single writes and stored procedures', () => {
     expect((await journal({ schema: old }).list({}, 10)).entries).toEqual([])
   })
 
-  describe.skipIf(!isOurServer)('with a second role', () => {
+  describe.skipIf(!isOurServer)('with a second role', { tags: 'full' }, () => {
     let role = ''
     beforeEach(async () => {
       role = `${schema}_app`
@@ -1294,7 +1283,7 @@ describe('single writes and stored procedures', () => {
     })
   })
 
-  test('does not cache a sequential scan plan while the table is small', async () => {
+  test('does not cache a sequential scan plan while the table is small', { tags: 'full' }, async () => {
     const { pool, store } = watched()
 
     await beginAndSettle(store, 0)

@@ -154,7 +154,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     expect(await readSetting(pool, 'statement_timeout')).toBe(afterwards)
   })
 
-  test('cannot write after it has failed', async () => {
+  test('cannot write after it has failed', { tags: 'full' }, async () => {
     const shop = await setUp(driver)
     let late: Promise<unknown> | undefined
     shop.onPaid.mockImplementationOnce((id, db) => {
@@ -168,7 +168,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
     await shop.expectShippedOnce()
   })
 
-  test('commits after 50 seconds of work', async () => {
+  test('commits after 50 seconds of work', { tags: 'full' }, async () => {
     const shop = await setUp(driver)
     allowTimeJumps()
     shop.onPaid.mockImplementationOnce((id, db) => vi.advanceTimersByTimeAsync(50_000).then(() => shop.issue(id, db)))
@@ -255,7 +255,7 @@ describe.for(casesOfRun(DRIVERS))('onPaid with %s', (driver) => {
   })
 })
 
-test("a failed callback cannot queue a statement ahead of Drizzle's ROLLBACK", async () => {
+test("a failed callback cannot queue a statement ahead of Drizzle's ROLLBACK", { tags: 'full' }, async () => {
   const shop = await setUp('Drizzle')
   shop.proxy.silenceAt(/SELECT 1 AS ok/)
   shop.onPaid.mockRejectedValueOnce(new Error('The mail server is down.'))

@@ -59,7 +59,7 @@ describe.each(casesOfRun(['DELETE', 'WAL']))('a libSQL file in %s mode', (mode) 
     },
   )
 
-  test("commits a write after the application's own statement got SQLITE_BUSY", async () => {
+  test("commits a write after the application's own statement got SQLITE_BUSY", { tags: 'full' }, async () => {
     const { other, client, journal, countCommitted } = await setUp()
     await client.execute('PRAGMA busy_timeout = 0')
     const lock = await other.transaction('write')
@@ -69,7 +69,7 @@ describe.each(casesOfRun(['DELETE', 'WAL']))('a libSQL file in %s mode', (mode) 
     expect(await countCommitted()).toBe(1)
   })
 
-  test('commits a write whose statement got SQLITE_BUSY after the wait for the lock', async () => {
+  test('commits a write whose statement got SQLITE_BUSY after the wait for the lock', { tags: 'full' }, async () => {
     const { other, client, journal, countCommitted } = await setUp()
     const batch = client.batch.bind(client)
     vi.spyOn(client, 'batch').mockImplementationOnce(async (statements, batchMode) => {

@@ -100,7 +100,7 @@ test.each(['libSQL', 'Expo', 'Capacitor'])('%s retries a pragma that found the f
   expect(onPragma).toHaveBeenCalledTimes(2)
 })
 
-test("Expo waits for the app's transaction, whose rollback would undo the write", async () => {
+test("Expo waits for the app's transaction, whose rollback would undo the write", { tags: 'full' }, async () => {
   using database = new DatabaseSync(':memory:')
   const journal = sqlJournal(expoDriver(createFakeExpo(database)))
   await journal.countOpen()

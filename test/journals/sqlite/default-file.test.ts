@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { removeTree } from '../../support/files.ts'
+import { casesOfRun } from '../../support/length.ts'
 import { bundleProgram } from '../../support/node-program.ts'
 import { coffee } from '../../support/world.ts'
 
@@ -60,7 +61,7 @@ test("does not serve a real API after a fake, because a deploy may have copied t
   await expect(charge(LIVE, { scope: 'other/live' })).rejects.toThrow('was created for trying things out')
 })
 
-test('keeps serving a real API if it was not created for trying things out', async () => {
+test('keeps serving a real API if it was not created for trying things out', { tags: 'full' }, async () => {
   vi.stubEnv('BILLONCE_JOURNAL', join(folder, '.billonce/journal.sqlite'))
   await charge(LIVE)
   vi.stubEnv('BILLONCE_JOURNAL', undefined)
@@ -86,20 +87,19 @@ test('another relative path serves a real API only if its file exists', { tags: 
   expect(fetch).toHaveBeenCalledOnce()
 })
 
-test.each(['http://127.0.0.1:4000', 'http://localhost:3000', 'http://[::1]:3000', 'http://billing.localhost'])(
-  'is created for %s only if NODE_ENV says that this is no server',
-  async (baseUrl) => {
-    for (const mode of [undefined, 'staging']) {
-      vi.stubEnv('NODE_ENV', mode)
-      await expect(charge(baseUrl)).rejects.toThrow('may bill for real')
-    }
-    expect(fetch).not.toHaveBeenCalled()
-    expect(readdirSync(folder)).toEqual([])
+test.each(
+  casesOfRun(['http://127.0.0.1:4000', 'http://localhost:3000', 'http://[::1]:3000', 'http://billing.localhost']),
+)('is created for %s only if NODE_ENV says that this is no server', async (baseUrl) => {
+  for (const mode of [undefined, 'staging']) {
+    vi.stubEnv('NODE_ENV', mode)
+    await expect(charge(baseUrl)).rejects.toThrow('may bill for real')
+  }
+  expect(fetch).not.toHaveBeenCalled()
+  expect(readdirSync(folder)).toEqual([])
 
-    vi.stubEnv('NODE_ENV', 'development')
-    expect(await charge(baseUrl)).toBe('succeeded')
-  },
-)
+  vi.stubEnv('NODE_ENV', 'development')
+  expect(await charge(baseUrl)).toBe('succeeded')
+})
 
 test('is created for a reserved name without NODE_ENV', async () => {
   vi.stubEnv('NODE_ENV', undefined)
@@ -137,7 +137,7 @@ test(
   },
 )
 
-test("ignores a developer's mark that a deploy has put beside an older journal", async () => {
+test("ignores a developer's mark that a deploy has put beside an older journal", { tags: 'full' }, async () => {
   const path = join(folder, 'billing.sqlite')
   vi.stubEnv('BILLONCE_JOURNAL', path)
   await charge(LIVE)

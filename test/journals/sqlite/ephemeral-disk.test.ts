@@ -66,7 +66,7 @@ test.for(casesOfRun(HOSTS))('warns on %s, by %s', async ([name, variable, offers
   expect(warnings[0]?.includes('persistent volume')).toBe(offersVolume)
 })
 
-test('warns once about the default file, and only when it is opened', async () => {
+test('warns once about the default file, and only when it is opened', { tags: 'full' }, async () => {
   vi.stubEnv('RENDER', 'true').stubEnv('BILLONCE_JOURNAL', undefined)
   vi.spyOn(process, 'cwd').mockReturnValue(folder)
   const journals = [defaultJournal(), defaultJournal()]
@@ -81,13 +81,17 @@ test('is quiet on other hosts', async () => {
 })
 
 // On Windows, only an administrator can create a symlink.
-test.skipIf(isWindows)('is quiet on a volume, also in a new folder or through a symlink', async () => {
-  vi.stubEnv('FLY_MACHINE_ID', '1')
-  await open('mount/new/journal.sqlite')
-  fs.symlinkSync(join(folder, 'mount/new/journal.sqlite'), join(folder, 'link.sqlite'))
-  await open('link.sqlite')
-  expect(warnings).toEqual([])
-})
+test.skipIf(isWindows)(
+  'is quiet on a volume, also in a new folder or through a symlink',
+  { tags: 'full' },
+  async () => {
+    vi.stubEnv('FLY_MACHINE_ID', '1')
+    await open('mount/new/journal.sqlite')
+    fs.symlinkSync(join(folder, 'mount/new/journal.sqlite'), join(folder, 'link.sqlite'))
+    await open('link.sqlite')
+    expect(warnings).toEqual([])
+  },
+)
 
 test.for([
   ['tmpfs', 'RENDER', TMPFS],
@@ -204,7 +208,7 @@ describe('a client of a real API', () => {
     expect(await charge('mount/journal.sqlite')).toBe(1)
   })
 
-  test("only warns about a journal that was already in Render's /tmp", async () => {
+  test("only warns about a journal that was already in Render's /tmp", { tags: 'full' }, async () => {
     await open('mount/journal.sqlite')
     vi.stubEnv('RENDER', 'true')
     mount(EXT4, { alsoAt: ['/tmp'] })
@@ -220,7 +224,7 @@ describe('a client of a real API', () => {
     await expect(charge('journal.sqlite')).rejects.toThrow('Render discards')
   })
 
-  test('only warns about a journal that was there before, which may have open writes', async () => {
+  test('only warns about a journal that was there before, which may have open writes', { tags: 'full' }, async () => {
     await open('journal.sqlite')
     vi.stubEnv('RENDER', 'true')
 

@@ -75,7 +75,7 @@ test('works with timers faked after the journal is opened', { tags: 'full' }, as
   await expectToWork(world)
 })
 
-test('works with queueMicrotask faked as well', async () => {
+test('works with queueMicrotask faked as well', { tags: 'full' }, async () => {
   vi.useFakeTimers({ toFake: [...TIMERS, 'queueMicrotask'] })
   const journal = sqliteJournal({ path: join(folder, 'journal.sqlite') })
   expect(await journal.insert(sampleEntry(), [])).toEqual({ inserted: true })

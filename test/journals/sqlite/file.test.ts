@@ -110,7 +110,7 @@ describe('a new journal', () => {
     expect([path, `${path}-wal`, `${path}-shm`].map(modeOf)).toEqual([0o600, 0o600, 0o600])
   })
 
-  test('defaults to BILLONCE_JOURNAL, or else to .billonce in the working directory', async () => {
+  test('defaults to BILLONCE_JOURNAL, or else to .billonce in the working directory', { tags: 'full' }, async () => {
     vi.stubEnv('BILLONCE_JOURNAL', join(folder, 'env.sqlite'))
     const journal = sqliteJournal()
     vi.stubEnv('BILLONCE_JOURNAL', '')
@@ -193,7 +193,7 @@ describe('an unusable path', { tags: 'full' }, () => {
   })
 })
 
-describe('a damaged, foreign or newer file', () => {
+describe('a damaged, foreign or newer file', { tags: 'full' }, () => {
   const pageSize = 4096
   const forms: Readonly<Record<string, readonly [fault: string, make: () => Promise<void> | void]>> = {
     empty: ['damaged', () => writeFileSync(path, '')],
@@ -346,19 +346,19 @@ describe('a damaged, foreign or newer file', () => {
     }
   })
 
-  test('reports corrupt pages as damaged when a query reads them', { tags: 'full' }, async () => {
+  test('reports corrupt pages as damaged when a query reads them', async () => {
     await fill(200)
     for (let page = 6; page < 40; page++)
       overwrite(page * pageSize, Buffer.from(crypto.getRandomValues(new Uint8Array(pageSize))))
     await expect(open().list({}, 1000)).rejects.toEqual(unavailable('damaged'))
   })
 
-  test('accepts a short file whose missing pages are in the WAL', { tags: 'full' }, async () => {
+  test('accepts a short file whose missing pages are in the WAL', async () => {
     await crash()
     expect((await open().list({}, 1000)).entries).toHaveLength(60)
   })
 
-  test('accepts a file past 1 GiB, where SQLite skips the lock-byte page', { tags: 'full' }, async () => {
+  test('accepts a file past 1 GiB, where SQLite skips the lock-byte page', async () => {
     await fill(1)
     // Make a sparse file, and put its page count in the header (SQLite file format, 1.3.7).
     truncateSync(path, 2 ** 30)
@@ -370,7 +370,7 @@ describe('a damaged, foreign or newer file', () => {
     expect((await open().list({}, 1000)).entries).toHaveLength(61)
   })
 
-  test('recovers without a restart once the damaged file is restored', { tags: 'full' }, async () => {
+  test('recovers without a restart once the damaged file is restored', async () => {
     await fill(3)
     copyFileSync(path, `${path}.good`)
     truncateSync(path, pageSize)
@@ -531,7 +531,7 @@ describe('an open journal', () => {
     expect((await open({ busyTimeoutMs: 1 }).list({}, 10)).entries).toMatchObject([{ operationId: 'before' }])
   })
 
-  test('skips an entry of a newer format and still delivers the others', async () => {
+  test('skips an entry of a newer format and still delivers the others', { tags: 'full' }, async () => {
     const journal = open()
     const fakeApi = createFakeApi()
     const billing = createBillingClient({
@@ -558,27 +558,31 @@ describe('an open journal', () => {
     await billing.close()
   })
 
-  test('a removal that fails halfway removes nothing and does not fail the rest of its group', async () => {
-    const journal = open()
-    const entries = ['a', 'bad', 'c', 'd'].map((operationId) => sampleEntry({ operationId, state: 'succeeded' }))
+  test(
+    'a removal that fails halfway removes nothing and does not fail the rest of its group',
+    { tags: 'full' },
+    async () => {
+      const journal = open()
+      const entries = ['a', 'bad', 'c', 'd'].map((operationId) => sampleEntry({ operationId, state: 'succeeded' }))
 
-    await Promise.all(entries.map((entry) => journal.insert(entry, [])))
-    const sinceMs = await journal.knowsSinceMs('charge')
-    sql(
-      `CREATE TRIGGER refuse BEFORE DELETE ON entries WHEN old.operation_id = 'bad' BEGIN SELECT raise(ABORT, 'refused'); END`,
-    )
-    const late = entries.slice(0, 3).map((entry) => ({ ...entry, namedAtMs: sinceMs + 60_000 }))
-    const results = await Promise.allSettled([
-      journal.insert(sampleEntry({ operationId: 'e' }), []),
-      journal.remove(late),
-      journal.remove(entries.slice(3)),
-    ])
-    expect(results.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
+      await Promise.all(entries.map((entry) => journal.insert(entry, [])))
+      const sinceMs = await journal.knowsSinceMs('charge')
+      sql(
+        `CREATE TRIGGER refuse BEFORE DELETE ON entries WHEN old.operation_id = 'bad' BEGIN SELECT raise(ABORT, 'refused'); END`,
+      )
+      const late = entries.slice(0, 3).map((entry) => ({ ...entry, namedAtMs: sinceMs + 60_000 }))
+      const results = await Promise.allSettled([
+        journal.insert(sampleEntry({ operationId: 'e' }), []),
+        journal.remove(late),
+        journal.remove(entries.slice(3)),
+      ])
+      expect(results.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled'])
 
-    const left = (await journal.list({}, 10)).entries.map(({ operationId }) => operationId)
-    expect(left).toEqual(['a', 'bad', 'c', 'e'])
-    expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
-  })
+      const left = (await journal.list({}, 10)).entries.map(({ operationId }) => operationId)
+      expect(left).toEqual(['a', 'bad', 'c', 'e'])
+      expect(await journal.knowsSinceMs('charge')).toBe(sinceMs)
+    },
+  )
 
   test.runIf(canMountDisk())(
     'fails with fault full on a full disk, and keeps the acknowledged writes',
@@ -618,7 +622,7 @@ describe('an open journal', () => {
   )
 })
 
-test('lists entries by key prefix, oldest first, across pages', async () => {
+test('lists entries by key prefix, oldest first, across pages', { tags: 'full' }, async () => {
   const journal = open()
 
   for (const key of ['a_z', 'abc', 'a_', 'A_1', 'a_other', 'a`', 'a_0']) {

@@ -95,73 +95,65 @@ test('yields to the event loop while settling a large batch', { tags: 'full' }, 
   }
 })
 
-describe("settle: 'lazy'", () => {
-  test(
-    'makes a receipt visible to other connections at once, and keeps it after closing',
-    { tags: 'full' },
-    async () => {
-      const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+describe("settle: 'lazy'", { tags: 'full' }, () => {
+  test('makes a receipt visible to other connections at once, and keeps it after closing', async () => {
+    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
 
-      try {
-        const path = join(folder, 'journal.sqlite')
-        const entry = sampleEntry({ state: 'sending' })
-        const settled = { ...sampleEntry({ state: 'succeeded' }), version: 2 }
-        const lazy = sqliteJournal({ path, settle: 'lazy' })
-        const other = sqliteJournal({ path })
-        await lazy.insert(entry, [])
-        expect(await lazy.replace(settled)).toBe(true)
-        expect(await other.get(entry.endpoint, entry.key)).toEqual(settled)
-        await lazy.close()
-        await other.close()
-        const later = sqliteJournal({ path })
-        expect(await later.get(entry.endpoint, entry.key)).toEqual(settled)
-        await later.close()
-      } finally {
-        removeTree(folder)
+    try {
+      const path = join(folder, 'journal.sqlite')
+      const entry = sampleEntry({ state: 'sending' })
+      const settled = { ...sampleEntry({ state: 'succeeded' }), version: 2 }
+      const lazy = sqliteJournal({ path, settle: 'lazy' })
+      const other = sqliteJournal({ path })
+      await lazy.insert(entry, [])
+      expect(await lazy.replace(settled)).toBe(true)
+      expect(await other.get(entry.endpoint, entry.key)).toEqual(settled)
+      await lazy.close()
+      await other.close()
+      const later = sqliteJournal({ path })
+      expect(await later.get(entry.endpoint, entry.key)).toEqual(settled)
+      await later.close()
+    } finally {
+      removeTree(folder)
+    }
+  })
+
+  test.skipIf(!canTrace)('delays the fsync only for receipts, not for attempts or rejections', async () => {
+    const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
+
+    try {
+      const program = await bundleProgram(join(import.meta.dirname, '../programs/lazy.ts'))
+      const counts = { flushed: 0, lazy: 0 }
+      let mostLazy = 0
+      for (const settle of ['flushed', 'lazy'] as const) {
+        const trace = join(folder, `${settle}.trace`)
+        const traced = [...nodeArguments, program, join(folder, `${settle}.sqlite`), settle]
+        const calls = ['-f', '--seccomp-bpf', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
+        await promisify(execFile)('strace', [...calls, process.execPath, ...traced])
+        // Count the fsyncs between two marks.
+        const lines = readFileSync(trace, 'utf8').split('\n')
+        const isFlush = (line: string): boolean =>
+          /(?:fsync|fdatasync)(?:\(| resumed)/.test(line) && line.endsWith(' = 0')
+        const between = (from: string, to: string): number =>
+          lines
+            .slice(
+              lines.findIndex((line) => line.includes(`mark ${from}`)),
+              lines.findIndex((line) => line.includes(`mark ${to}`)),
+            )
+            .filter(isFlush).length
+        counts[settle] = between('receipts', 'waited')
+        // One fsync per 50 ms, so more on a slow machine. A checkpoint adds two.
+        const [, tookMs = 0] = / after (\d+) ms/.exec(lines.find((line) => line.includes('mark waited')) ?? '') ?? []
+        mostLazy = 4 + Number(tookMs) / 50
+        expect(between('begin', 'begun')).toBeGreaterThanOrEqual(20)
+        expect(between('refusals', 'refused')).toBeGreaterThanOrEqual(20)
+        // The timer syncs the last receipt.
+        expect(between('receipts', 'waited')).toBeGreaterThanOrEqual(1)
       }
-    },
-  )
-
-  test.skipIf(!canTrace)(
-    'delays the fsync only for receipts, not for attempts or rejections',
-    { tags: 'full' },
-    async () => {
-      const folder = mkdtempSync(join(tmpdir(), 'billonce-'))
-
-      try {
-        const program = await bundleProgram(join(import.meta.dirname, '../programs/lazy.ts'))
-        const counts = { flushed: 0, lazy: 0 }
-        let mostLazy = 0
-        for (const settle of ['flushed', 'lazy'] as const) {
-          const trace = join(folder, `${settle}.trace`)
-          const traced = [...nodeArguments, program, join(folder, `${settle}.sqlite`), settle]
-          const calls = ['-f', '--seccomp-bpf', '-s', '400', '-e', 'trace=fsync,fdatasync,write', '-o', trace]
-          await promisify(execFile)('strace', [...calls, process.execPath, ...traced])
-          // Count the fsyncs between two marks.
-          const lines = readFileSync(trace, 'utf8').split('\n')
-          const isFlush = (line: string): boolean =>
-            /(?:fsync|fdatasync)(?:\(| resumed)/.test(line) && line.endsWith(' = 0')
-          const between = (from: string, to: string): number =>
-            lines
-              .slice(
-                lines.findIndex((line) => line.includes(`mark ${from}`)),
-                lines.findIndex((line) => line.includes(`mark ${to}`)),
-              )
-              .filter(isFlush).length
-          counts[settle] = between('receipts', 'waited')
-          // One fsync per 50 ms, so more on a slow machine. A checkpoint adds two.
-          const [, tookMs = 0] = / after (\d+) ms/.exec(lines.find((line) => line.includes('mark waited')) ?? '') ?? []
-          mostLazy = 4 + Number(tookMs) / 50
-          expect(between('begin', 'begun')).toBeGreaterThanOrEqual(20)
-          expect(between('refusals', 'refused')).toBeGreaterThanOrEqual(20)
-          // The timer syncs the last receipt.
-          expect(between('receipts', 'waited')).toBeGreaterThanOrEqual(1)
-        }
-        expect(counts.flushed).toBeGreaterThanOrEqual(20)
-        expect(counts.lazy).toBeLessThan(Math.max(counts.flushed / 2, mostLazy))
-      } finally {
-        removeTree(folder)
-      }
-    },
-  )
+      expect(counts.flushed).toBeGreaterThanOrEqual(20)
+      expect(counts.lazy).toBeLessThan(Math.max(counts.flushed / 2, mostLazy))
+    } finally {
+      removeTree(folder)
+    }
+  })
 })

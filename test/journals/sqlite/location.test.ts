@@ -104,7 +104,7 @@ describe.skipIf(isWindows)('a journal that 0.1.0 created at the literal, unparse
     expect(() => readJournalLocation(text)).toThrow(message)
   })
 
-  test('opens with its entries once it was moved', async () => {
+  test('opens with its entries once it was moved', { tags: 'full' }, async () => {
     const right = join(folder, 'right.sqlite')
     await leaveJournal(`"${right}"`)
     expect(() => sqliteJournal({ path: `"${right}"` })).toThrow(`-wal to ${right}.`)
@@ -116,7 +116,7 @@ describe.skipIf(isWindows)('a journal that 0.1.0 created at the literal, unparse
     await journal.close()
   })
 
-  test('is not to be moved over a journal at the intended path', async () => {
+  test('is not to be moved over a journal at the intended path', { tags: 'full' }, async () => {
     const right = join(folder, 'right.sqlite')
     await leaveJournal(`"${right}"`)
     await leaveJournal('right.sqlite')

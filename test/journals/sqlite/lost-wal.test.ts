@@ -79,8 +79,8 @@ function openInThisThread() {
 }
 
 // Windows has no such locks, and does not delete an open file.
-describe.skipIf(isWindows)('after the process has copied its own folder', () => {
-  test('keeps the writes that follow the deletion of the WAL', { tags: 'full' }, async () => {
+describe.skipIf(isWindows)('after the process has copied its own folder', { tags: 'full' }, () => {
+  test('keeps the writes that follow the deletion of the WAL', async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -92,7 +92,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(listFromOtherProcess()).toEqual(['before', 'after'])
   })
 
-  test.runIf(isLinux)('takes its locks again at the next write, so that the WAL stays', { tags: 'full' }, async () => {
+  test.runIf(isLinux)('takes its locks again at the next write, so that the WAL stays', async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -122,7 +122,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(existsSync(`${path}-wal`), 'the WAL exists').toBe(true)
   })
 
-  test('notices the deleted WAL on a system that does not show locks', { tags: 'full' }, () => {
+  test('notices the deleted WAL on a system that does not show locks', () => {
     vi.spyOn(WalWatch.prototype, 'locks', 'get').mockReturnValue('unknown')
     const { insert } = openInThisThread()
     insert('before')
@@ -134,7 +134,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(listFromOtherProcess()).toEqual(['before', 'after'])
   })
 
-  test('reads what another process has written since', { tags: 'full' }, async () => {
+  test('reads what another process has written since', async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -144,7 +144,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect((await journal.list({}, 10)).entries).toHaveLength(2)
   })
 
-  test('does not delete the new WAL of a killed process when it closes', { tags: 'full' }, async () => {
+  test('does not delete the new WAL of a killed process when it closes', async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -156,7 +156,7 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(listFromOtherProcess()).toEqual(['before', 'killed-0'])
   })
 
-  test('does not create an empty journal if the file is then removed', { tags: 'full' }, async () => {
+  test('does not create an empty journal if the file is then removed', async () => {
     const journal = open()
     await store(journal, 'before')
     copyFolder()
@@ -167,23 +167,19 @@ describe.skipIf(isWindows)('after the process has copied its own folder', () => 
     expect(existsSync(path)).toBe(false)
   })
 
-  test.runIf(isLinux)(
-    'rejects writes until a second connection has left the deleted WAL too',
-    { tags: 'full' },
-    async () => {
-      const [first, second] = [open(), open({ settle: 'lazy' })]
-      await store(first, 'first')
-      await store(second, 'second')
-      copyFolder()
-      listFromOtherProcess()
+  test.runIf(isLinux)('rejects writes until a second connection has left the deleted WAL too', async () => {
+    const [first, second] = [open(), open({ settle: 'lazy' })]
+    await store(first, 'first')
+    await store(second, 'second')
+    copyFolder()
+    listFromOtherProcess()
 
-      await expect(store(first, 'too early')).rejects.toThrow('still uses the deleted file')
-      await store(second, 'second again')
-      await store(first, 'first again')
+    await expect(store(first, 'too early')).rejects.toThrow('still uses the deleted file')
+    await store(second, 'second again')
+    await store(first, 'first again')
 
-      expect(listFromOtherProcess()).toEqual(['first', 'second', 'second again', 'first again'])
-    },
-  )
+    expect(listFromOtherProcess()).toEqual(['first', 'second', 'second again', 'first again'])
+  })
 })
 
 describe.skipIf(isWindows)('a WAL that another program deletes', () => {

@@ -88,11 +88,15 @@ test.for(
     ['a new file', 'rm host/journal.sqlite'],
     ['a file of the image', 'true'],
   ]),
-)('accepts %s on overlayfs, whose device differs from that of its folder', ([, prepare], { skip }) => {
-  // With layers on two file systems and without `xino`, a file reports its layer's device.
-  const setUp = `${prepare} && mount -t tmpfs tmpfs upper && mkdir -m 700 upper/files upper/work &&
+)(
+  'accepts %s on overlayfs, whose device differs from that of its folder',
+  { tags: 'full' },
+  ([, prepare], { skip }) => {
+    // With layers on two file systems and without `xino`, a file reports its layer's device.
+    const setUp = `${prepare} && mount -t tmpfs tmpfs upper && mkdir -m 700 upper/files upper/work &&
     mount -t overlay -o lowerdir=host,upperdir=upper/files,workdir=upper/work,xino=off overlay 'app data' &&
     touch 'app data/probe' && [ "$(stat -c %d 'app data/probe')" != "$(stat -c %d 'app data')" ]`
 
-  expect(runMounted(skip, setUp)).toEqual({ inserted: true })
-})
+    expect(runMounted(skip, setUp)).toEqual({ inserted: true })
+  },
+)

@@ -75,16 +75,20 @@ describe.skipIf(process.platform === 'win32')('world-writable paths', () => {
     }
   })
 
-  test.each(casesOfRun(['', '-wal', '-shm', '-journal']))('rejects a world-writable journal.sqlite%s', async (end) => {
-    await fill()
-    if (end !== '') writeFileSync(path + end, '')
-    chmodSync(path + end, 0o666)
-    await expectRefused(/chmod o-w\)\.$/)
-    chmodSync(path + end, 0o600)
-    expect((await open().list({}, 10)).entries).toHaveLength(1)
-  })
+  test.each(casesOfRun(['', '-wal', '-shm', '-journal']))(
+    'rejects a world-writable journal.sqlite%s',
+    { tags: 'full' },
+    async (end) => {
+      await fill()
+      if (end !== '') writeFileSync(path + end, '')
+      chmodSync(path + end, 0o666)
+      await expectRefused(/chmod o-w\)\.$/)
+      chmodSync(path + end, 0o600)
+      expect((await open().list({}, 10)).entries).toHaveLength(1)
+    },
+  )
 
-  test('rejects a symlink into a world-writable folder', async () => {
+  test('rejects a symlink into a world-writable folder', { tags: 'full' }, async () => {
     await fill()
     mkdirSync(join(folder, 'shared'))
     renameSync(path, join(folder, 'shared', 'theirs.sqlite'))
@@ -105,11 +109,11 @@ describe.skipIf(process.platform === 'win32')('world-writable paths', () => {
   })
 })
 
-describe.runIf(isRoot)('several users', () => {
+describe.runIf(isRoot)('several users', { tags: 'full' }, () => {
   const one: ProgramOptions = { uid: 65_533, gid: 65_533 }
   const other: ProgramOptions = { uid: 65_534, gid: 65_533 }
 
-  test("rejects another user's default journal unless its path is given explicitly", { tags: 'full' }, async () => {
+  test("rejects another user's default journal unless its path is given explicitly", async () => {
     chmodSync(folder, 0o1777)
 
     expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })
@@ -132,7 +136,7 @@ describe.runIf(isRoot)('several users', () => {
     expect(await printed(['insert', ''], { ...one, cwd: folder })).toEqual({ inserted: true })
   })
 
-  test("two users can share a file, and each sees whether the other's process is alive", { tags: 'full' }, async () => {
+  test("two users can share a file, and each sees whether the other's process is alive", async () => {
     chownSync(folder, 65_533, 65_533)
     chmodSync(folder, 0o2770)
     expect(await printed(['insert', path], one)).toEqual({ inserted: true })

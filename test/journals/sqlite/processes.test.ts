@@ -147,7 +147,7 @@ test('keeps every acknowledged write when processes are killed at random points'
   expectIntact()
 })
 
-test('an idle, unclosed journal does not keep the process alive', async () => {
+test('an idle, unclosed journal does not keep the process alive', { tags: 'full' }, async () => {
   const program = startProgram(['insert', path])
   expect(await program.ended).toEqual(peaceful)
   expect(program.lines).toEqual([{ inserted: true }])

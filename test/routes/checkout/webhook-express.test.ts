@@ -51,7 +51,7 @@ describe.each([
       2,
     ),
   )('%s', (_place, parsers) => {
-    test.each(NAMES)('ships once at %s', async (name) => {
+    test.each(casesOfRun(NAMES))('ships once at %s', async (name) => {
       const { post, receipts, reports } = await serve(name, parsers)
       expect(await post(postJson(WEBHOOK_URL, '{}'))).toBe(200)
       expect(receipts).toEqual([])

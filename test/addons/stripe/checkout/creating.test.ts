@@ -105,7 +105,7 @@ test.each(['at once', 'later'])(
   },
 )
 
-test('an order can still be paid after twelve Checkout Sessions expired in twelve days', async () => {
+test('an order can still be paid after twelve Checkout Sessions expired in twelve days', { tags: 'full' }, async () => {
   const shop = new HostedShop()
 
   for (let day = 1; day <= 12; day += 1) {

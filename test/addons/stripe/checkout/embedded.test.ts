@@ -55,12 +55,16 @@ test('the answer is typed by the form', async () => {
   expect(Object.keys(hosted)).toEqual(['status', 'url'])
 })
 
-test('keeps the last session of the day open if Stripe does not return its client secret again', async () => {
-  const shop = new HostedShop({ retrievesClientSecret: false })
-  const stripe = { ...PACK, ui_mode: 'embedded_page' }
-  for (let count = 0; count < 10; count += 1) await shop.open({ stripe })
+test(
+  'keeps the last session of the day open if Stripe does not return its client secret again',
+  { tags: 'full' },
+  async () => {
+    const shop = new HostedShop({ retrievesClientSecret: false })
+    const stripe = { ...PACK, ui_mode: 'embedded_page' }
+    for (let count = 0; count < 10; count += 1) await shop.open({ stripe })
 
-  expect(await shop.checkout({ stripe })).toEqual({ status: 'refused', code: 'too-many-tries' })
-  expect(shop.stripe.ledger.sessions).toHaveLength(10)
-  expect(shop.stripe.ledger.sessions.at(-1)?.status).toBe('open')
-})
+    expect(await shop.checkout({ stripe })).toEqual({ status: 'refused', code: 'too-many-tries' })
+    expect(shop.stripe.ledger.sessions).toHaveLength(10)
+    expect(shop.stripe.ledger.sessions.at(-1)?.status).toBe('open')
+  },
+)

@@ -1,7 +1,7 @@
 /** Nothing new can pay an order until its session is dead. */
 import { loseRequest, loseResponse } from 'billonce/testing'
 import { describe, expect, test } from 'vitest'
-import { isFull } from '../../../support/length.ts'
+import { casesOfRun, isFull } from '../../../support/length.ts'
 import { advanceTime, virtualTime } from '../../../support/world.ts'
 import { lastIntent, MINUTE_MS, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { EXPIRE_SWITCHES, HostedShop, PACK, TWO_PACKS } from './hosted-shop.ts'
@@ -71,7 +71,7 @@ describe.each(EXPIRE_SWITCHES.filter((one) => isFull || !one.linksIntentEarly))(
       ['3-D Secure of a guest', false, undefined],
       ['a running charge', true, 'cus_1'],
     ])('a price change during %s', (_, isSlow, customer) => {
-      test.each(['succeeded', 'failed'] as const)(
+      test.each(casesOfRun(['succeeded', 'failed'] as const))(
         'charges once when the payment in progress has eventually %s',
         async (result) => {
           const shop = new HostedShop(switches)

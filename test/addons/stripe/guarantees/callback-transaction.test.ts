@@ -63,7 +63,7 @@ test.each(
     ['COMMIT after a comment with a quote', ["-- that's it\nCOMMIT"]],
     ['COMMIT after a nested comment', ['/* a /* b */ c */ COMMIT']],
   ] as const),
-)('reruns an onPaid callback that executed %s and then threw', async (_, statements) => {
+)('reruns an onPaid callback that executed %s and then threw', { tags: 'full' }, async (_, statements) => {
   const callback = createCallback(statements)
   const shop = open({ onPaid: async (_id, _payment, db) => await callback(db) })
 
@@ -76,7 +76,7 @@ test.each(
   expect(shop.errors).toHaveLength(1)
 })
 
-test('reruns an onFailed callback that executed COMMIT and then threw', async () => {
+test('reruns an onFailed callback that executed COMMIT and then threw', { tags: 'full' }, async () => {
   const callback = createCallback(['COMMIT'])
   const shop = open({ onFailed: async (_id, _code, db) => await callback(db) })
   const paymentMethod = shop.stripe.saveCard('pm_sepaDebit_successDelayed_de', 'cus_1')
@@ -88,7 +88,7 @@ test('reruns an onFailed callback that executed COMMIT and then threw', async ()
   expect(await listSteps()).toEqual(['paid', 'shipped'])
 })
 
-test('reruns an onRefundFailed callback that executed COMMIT and then threw', async () => {
+test('reruns an onRefundFailed callback that executed COMMIT and then threw', { tags: 'full' }, async () => {
   const callback = createCallback(['COMMIT'])
   const shop = open({ onRefundFailed: async (_order, _id, _code, db) => await callback(db) })
   await shop.payments.charge('order-1', { ...chairs, paymentMethod: 'pm_card_visa' })

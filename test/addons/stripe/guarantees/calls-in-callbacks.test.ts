@@ -66,13 +66,13 @@ const cancel = (payments: StripePayments): Promise<string> => payments.cancel(ID
 const checkout = (payments: StripePayments): Promise<unknown> =>
   payments.checkout(ID, { stripe: PACK, customer: 'cus_1' })
 
-describe('on PostgreSQL', () => {
+describe('on PostgreSQL', { tags: 'full' }, () => {
   // Each takes ten real seconds, which the callback's transaction has to survive.
   test.concurrent.each([
     ['cancel', 'onExpired', cancel],
     ['cancel', 'onFailed', cancel],
     ['checkout', 'onFailed', checkout],
-  ] as const)('%s in %s throws, says where to call it, and works there', { tags: 'full' }, async (_, name, call) => {
+  ] as const)('%s in %s throws, says where to call it, and works there', async (_, name, call) => {
     const { shop, results, trigger } = setUp('postgres', name, call)
     await trigger()
     expect(results).toEqual([expect.any(InvalidInputError)])
@@ -80,7 +80,7 @@ describe('on PostgreSQL', () => {
     await expect(call(shop.payments)).resolves.toBeDefined()
   })
 
-  test('calls that change nothing work in onPaid, and so does a refund', { tags: 'full' }, async () => {
+  test('calls that change nothing work in onPaid, and so does a refund', async () => {
     const { results, trigger } = setUp('postgres', 'onPaid', (payments) =>
       Promise.all([cancel(payments), checkout(payments), payments.find(ID), payments.refund(ID, { id: 'sold-out' })]),
     )
@@ -88,53 +88,41 @@ describe('on PostgreSQL', () => {
     expect(results).toMatchObject([['paid', { status: 'paid' }, { status: 'paid' }, { status: 'refunded' }]])
   })
 
-  test(
-    'find in onFailed reports what has changed at Stripe, and leaves the write to a later call',
-    { tags: 'full' },
-    async () => {
-      const { shop, results, trigger } = setUp('postgres', 'onFailed', async (payments) => {
-        shop.stripe.cancelSubscription(shop.stripe.ledger.subscriptions[0]?.id ?? '')
-        return await payments.find(ID)
-      })
-      await trigger(PLAN)
-      expect(results).toEqual([{ status: 'declined', code: 'not-paid' }])
-      expect(await cancel(shop.payments)).toBe('canceled')
-      expect(shop.errors).toEqual([])
-    },
-  )
+  test('find in onFailed reports what has changed at Stripe, and leaves the write to a later call', async () => {
+    const { shop, results, trigger } = setUp('postgres', 'onFailed', async (payments) => {
+      shop.stripe.cancelSubscription(shop.stripe.ledger.subscriptions[0]?.id ?? '')
+      return await payments.find(ID)
+    })
+    await trigger(PLAN)
+    expect(results).toEqual([{ status: 'declined', code: 'not-paid' }])
+    expect(await cancel(shop.payments)).toBe('canceled')
+    expect(shop.errors).toEqual([])
+  })
 
-  test(
-    'a cancel that the callback does not await goes through, even if the callback works on',
-    { tags: 'full' },
-    async () => {
-      let canceling: Promise<string> | undefined
-      const { trigger } = setUp('postgres', 'onExpired', async (payments) => {
-        canceling = cancel(payments)
-        await new Promise((resolve) => setTimeout(resolve, 1200))
-      })
-      await trigger()
-      expect(await canceling).toBe('canceled')
-    },
-  )
+  test('a cancel that the callback does not await goes through, even if the callback works on', async () => {
+    let canceling: Promise<string> | undefined
+    const { trigger } = setUp('postgres', 'onExpired', async (payments) => {
+      canceling = cancel(payments)
+      await new Promise((resolve) => setTimeout(resolve, 1200))
+    })
+    await trigger()
+    expect(await canceling).toBe('canceled')
+  })
 
-  test(
-    'a cancel from elsewhere waits for a slow callback, which may cancel another order',
-    { tags: 'full' },
-    async () => {
-      let isRunning = false
-      const { shop, results, trigger } = setUp('postgres', 'onExpired', async (payments) => {
-        isRunning = true
-        await new Promise((resolve) => setTimeout(resolve, 800))
-        return await payments.cancel('another order')
-      })
-      const triggered = trigger()
+  test('a cancel from elsewhere waits for a slow callback, which may cancel another order', async () => {
+    let isRunning = false
+    const { shop, results, trigger } = setUp('postgres', 'onExpired', async (payments) => {
+      isRunning = true
+      await new Promise((resolve) => setTimeout(resolve, 800))
+      return await payments.cancel('another order')
+    })
+    const triggered = trigger()
 
-      await vi.waitUntil(() => isRunning, { timeout: 30_000, interval: 10 })
-      const [canceled] = await Promise.all([cancel(shop.payments), triggered])
-      expect(canceled).toBe('canceled')
-      expect(results).toEqual(['canceled'])
-    },
-  )
+    await vi.waitUntil(() => isRunning, { timeout: 30_000, interval: 10 })
+    const [canceled] = await Promise.all([cancel(shop.payments), triggered])
+    expect(canceled).toBe('canceled')
+    expect(results).toEqual(['canceled'])
+  })
 })
 
 describe('without transactions', () => {

@@ -118,23 +118,27 @@ describe.each(casesOfRun(Object.entries(LOSSES), 2))('after %s', (loss, lose) =>
       ['an expired secret key', expiredKey()],
       ['a 500 for each search', savedFailure(500, { kind: 'search' })],
     ] as const),
-  )('still searches Stripe for an earlier payment after the first attempt fails with %s', async (_name, fault) => {
-    for (const [waitMs, amount] of [
-      [2 * HOUR_MS, 5000],
-      [0, 4500],
-    ] as const) {
-      const shop = openOldShop()
-      await lose(shop, VISA)
-      shop.stripe.faults.add(fault)
-      await postCharge(shop, VISA)
-      shop.stripe.faults.clear()
-      await advanceTime(waitMs)
-      await settled(shop.payments.resume())
-      setPrice(shop, amount)
-      expect(await postCharge(shop, VISA)).toBe('succeeded')
-      expect(shop.stripe.ledger.charges).toHaveLength(1)
-    }
-  })
+  )(
+    'still searches Stripe for an earlier payment after the first attempt fails with %s',
+    { tags: 'full' },
+    async (_name, fault) => {
+      for (const [waitMs, amount] of [
+        [2 * HOUR_MS, 5000],
+        [0, 4500],
+      ] as const) {
+        const shop = openOldShop()
+        await lose(shop, VISA)
+        shop.stripe.faults.add(fault)
+        await postCharge(shop, VISA)
+        shop.stripe.faults.clear()
+        await advanceTime(waitMs)
+        await settled(shop.payments.resume())
+        setPrice(shop, amount)
+        expect(await postCharge(shop, VISA)).toBe('succeeded')
+        expect(shop.stripe.ledger.charges).toHaveLength(1)
+      }
+    },
+  )
 
   test('find() and the status route report the order as paid', async () => {
     for (const ask of [getState, async (shop: Shop) => (await settled(shop.payments.find(ID)))?.status]) {

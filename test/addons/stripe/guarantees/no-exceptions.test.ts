@@ -149,7 +149,7 @@ describe('a closed order reports only canceled', () => {
 describe('a limit leaves the last session payable', () => {
   const cart = (quantity: number) => ({ stripe: { ...PACK, line_items: [{ price: 'price_pack', quantity }] } })
 
-  test('after ten sessions in a day', async () => {
+  test('after ten sessions in a day', { tags: 'full' }, async () => {
     const shop = new HostedShop()
     for (let quantity = 1; quantity < 10; quantity += 1) await shop.open(cart(quantity))
     const last = await shop.open(cart(10))

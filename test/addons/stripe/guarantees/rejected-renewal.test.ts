@@ -90,13 +90,15 @@ test('uses each key for a minute longer than the one before', { tags: 'full' }, 
   expect(revisions).toEqual([13, 14, 14, 15, 15, 15, 16])
 })
 
-test.for<[string, Partial<Order>]>([
-  ['card', {}],
-  ['price', { amount: 4000 }],
-  ['transfer', { stripe: { transfer_data: { destination: 'acct_2' } } }],
-  ['connected account', { account: 'acct_2' }],
-  ['metadata', { stripe: { metadata: { run: '14' } } }],
-])('another %s gets a new key at once', async ([what, change]) => {
+test.for(
+  casesOfRun<[string, Partial<Order>]>([
+    ['card', {}],
+    ['price', { amount: 4000 }],
+    ['transfer', { stripe: { transfer_data: { destination: 'acct_2' } } }],
+    ['connected account', { account: 'acct_2' }],
+    ['metadata', { stripe: { metadata: { run: '14' } } }],
+  ]),
+)('another %s gets a new key at once', async ([what, change]) => {
   const { shop, card, getRevision } = await setUp()
   shop.orders.set(ID, { ...chairs, ...change })
   const replace = vi.spyOn(shop.journal, 'replace')
@@ -106,10 +108,12 @@ test.for<[string, Partial<Order>]>([
   expect(replace.mock.calls.filter(([entry]) => entry.revision === 13)).toEqual([])
 })
 
-test.for([
-  ['a 500', savedFailure(500, { kind: 'create', times: 1 })],
-  ['a key conflict', stripeError(400, { type: 'idempotency_error' }, { kind: 'create', times: 1 })],
-] as const)('%s under a reused key gets a new key at once', async ([, fault]) => {
+test.for(
+  casesOfRun([
+    ['a 500', savedFailure(500, { kind: 'create', times: 1 })],
+    ['a key conflict', stripeError(400, { type: 'idempotency_error' }, { kind: 'create', times: 1 })],
+  ] as const),
+)('%s under a reused key gets a new key at once', async ([, fault]) => {
   const { shop, card, getRevision, expectPaidOnce } = await setUp()
   shop.stripe.faults.clear()
   shop.stripe.faults.add(fault)
@@ -119,7 +123,7 @@ test.for([
   expectPaidOnce()
 })
 
-test.for(['before create', 'after create', 'after confirm'] as const)(
+test.for(casesOfRun(['before create', 'after create', 'after confirm'] as const))(
   'resume finishes a job that dies %s under a reused key',
   async (at) => {
     const { shop, card, getRevision, expectPaidOnce } = await setUp()
@@ -133,7 +137,7 @@ test.for(['before create', 'after create', 'after confirm'] as const)(
   },
 )
 
-test('stores the attempt in the write that reopens the draft', async () => {
+test('stores the attempt in the write that reopens the draft', { tags: 'full' }, async () => {
   const { shop, card } = await setUp()
   const replace = vi.spyOn(shop.journal, 'replace')
 
@@ -146,7 +150,7 @@ test.for(
     ['has got a 500', savedFailure(500, { kind: 'create' }), () => {}],
     ['still owes onFailed', rejectParam('customer'), () => Promise.reject(new Error('The mail server is down.'))],
   ] as const),
-)('does not reuse a key under which resume %s', async ([, fault, onFailed]) => {
+)('does not reuse a key under which resume %s', { tags: 'full' }, async ([, fault, onFailed]) => {
   const { shop, card, getRevision } = await setUp()
   // The key of the 20th revision lasts eight minutes.
   for (let revision = 14; revision < 20; revision += 1) await runJob(shop, saveCard(shop, VISA))

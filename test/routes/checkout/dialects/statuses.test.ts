@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { PaymentStatus } from '@mollie/api-client'
 import { describe, expect, test } from 'vitest'
+import { casesOfRun } from '../../../support/length.ts'
 import type {
   FakeMollie,
   FakePayment,
@@ -77,7 +78,7 @@ async function expectMeaning(name: Name, shop: Shop, page: string, meaning: Mean
 }
 
 describe('statuses', () => {
-  test.each(listRows(NAMES))('%s: %s at a look-up means %s', async (name, status, meaning) => {
+  test.each(casesOfRun(listRows(NAMES)))('%s: %s at a look-up means %s', async (name, status, meaning) => {
     const shop = openShopAt(name)
     await shop.begin()
     applyStatus(shop.provider.latest, status, meaning)
