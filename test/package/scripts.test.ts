@@ -117,7 +117,7 @@ describe('without PostgreSQL, browsers and git', () => {
   })
 
   // On macOS, browsers are found in /Applications whatever PATH says.
-  test.runIf(process.platform === 'linux')('the browser tests are skipped with a message', () => {
+  test.runIf(process.platform === 'linux')('the browser tests are skipped with a message', { tags: 'long' }, () => {
     const [, args = ''] = manifest.scripts['test:browsers'].split(' && vitest ')
     const { status, stdout, stderr } = runVitest(args.split(' '))
     // A file that needs a page already to load fails here.

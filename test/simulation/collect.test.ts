@@ -1,6 +1,6 @@
 /** Random histories of `billonce/invoices`. `./dev simulate --invoices` runs more. */
 import { expect, test } from 'vitest'
-import { checksCoverage, isFull, isLong } from '../support/length.ts'
+import { checksCoverage, isFull, shareOf } from '../support/length.ts'
 import { forEachSeed } from '../support/replay.ts'
 import { explain, runCollectPlan } from './bundled.ts'
 import { CHANGES, generatePlan } from './collect/plan.ts'
@@ -28,7 +28,7 @@ test(
   async () => {
     const happened = new Set<string>()
 
-    await forEachSeed(isLong ? 3000 : isFull ? 150 : 10, async (seed) => {
+    await forEachSeed(isFull ? shareOf(3000) : 10, async (seed) => {
       const plan = generatePlan(seed)
       const { world, broken } = await runCollectPlan(plan)
       if (broken[0] !== undefined) expect.fail(await explain(runCollectPlan, plan, broken[0]))

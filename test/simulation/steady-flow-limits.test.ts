@@ -1,5 +1,5 @@
 /** Rate limits, hanging requests and a backlog of bad writes are not outages. */
-// @module-tag full
+// @module-tag long
 import { describe, expect, test } from 'vitest'
 import { expectAllBilled, flow, getDelayMs } from './liveness/flows.ts'
 import { MINUTE_MS } from './liveness/plan.ts'
@@ -50,7 +50,7 @@ describe('background delivery', { timeout: 900_000 }, () => {
     await expectAllBilled({}, [flow(MINUTE_MS, 500, 0), ...outage])
   })
 
-  test.each([1, 2])('reads what is due, and not all bad writes (%i workers)', { tags: 'long' }, async (workers) => {
+  test.each([1, 2])('reads what is due, and not all bad writes (%i workers)', async (workers) => {
     const steps = [...write(600, { poison: 500 }), flow(30 * MINUTE_MS, 500, 0.1, { everyMs: 2000 })]
     const { requests } = await expectAllBilled({ workers }, steps)
     const last = requests.at(-1)!

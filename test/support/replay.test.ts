@@ -55,23 +55,27 @@ if (SAMPLE === 'hangs') {
   })
 } else {
   describe.skipIf(isWindows)('hunt', () => {
-    test('exits with 1 after a failure, and prints commands that replay only the failed histories', async () => {
-      const { code, output } = await hunt('fails', ['--minutes', '2', FILE], true)
-      const [path = ''] = /(?<=^Log: ).*/m.exec(output) ?? []
-      const log = readFileSync(path, 'utf8')
-      unlinkSync(path)
-      expect(code).toBe(1)
-      expect(log).not.toMatch(/^leaked/m)
+    test(
+      'exits with 1 after a failure, and prints commands that replay only the failed histories',
+      { tags: 'long' },
+      async () => {
+        const { code, output } = await hunt('fails', ['--minutes', '2', FILE], true)
+        const [path = ''] = /(?<=^Log: ).*/m.exec(output) ?? []
+        const log = readFileSync(path, 'utf8')
+        unlinkSync(path)
+        expect(code).toBe(1)
+        expect(log).not.toMatch(/^leaked/m)
 
-      const env = { ...process.env, BILLONCE_TEST_SAMPLE: 'fails' }
-      const replayed = output.match(/(?<=^Replay: ).*/gm)?.flatMap((command) => {
-        const { status, stdout, stderr } = spawnSync('sh', ['-c', command], { env, encoding: 'utf8' })
-        expect(status, stderr).toBe(0)
-        return stdout.match(/(?<=^played ).*/gm)
-      })
-      expect(replayed).toHaveLength(2)
-      expect(replayed).toEqual(log.match(/(?<=^failed ).*/gm))
-    })
+        const env = { ...process.env, BILLONCE_TEST_SAMPLE: 'fails' }
+        const replayed = output.match(/(?<=^Replay: ).*/gm)?.flatMap((command) => {
+          const { status, stdout, stderr } = spawnSync('sh', ['-c', command], { env, encoding: 'utf8' })
+          expect(status, stderr).toBe(0)
+          return stdout.match(/(?<=^played ).*/gm)
+        })
+        expect(replayed).toHaveLength(2)
+        expect(replayed).toEqual(log.match(/(?<=^failed ).*/gm))
+      },
+    )
 
     test('stops a run when the time is over, and exits with 0', async () => {
       const { code, output } = await hunt('hangs', ['--minutes', '0.03', FILE])

@@ -4,7 +4,7 @@
  */
 import { createBillingClient, memoryJournal, RevisionRefusedError } from 'billonce'
 import { expect, test } from 'vitest'
-import { casesOfRun, isFull, isLong } from '../../support/length.ts'
+import { casesOfRun, isLong } from '../../support/length.ts'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../support/world.ts'
 import { createDialect, ShopServer, withCard } from './server.ts'
 import type { Middleware } from './server.ts'
@@ -105,7 +105,7 @@ const SETUPS = (['shared', 'local'] as const).flatMap((operationIds) =>
 
 test.each(casesOfRun(SETUPS))('an order is charged once with %j', { tags: 'full' }, async (setup) => {
   const faults: string[] = []
-  const hasThreeSteps = setup.operationIds === 'shared' ? isFull : isLong
+  const hasThreeSteps = isLong || (setup.operationIds === 'shared' && setup.comparesBodies)
 
   for (const history of listHistories(hasThreeSteps ? 3 : 2)) {
     // If the server forgets a key that has charged, and its 400 is lost too, even the same key charges again.

@@ -1,4 +1,5 @@
 /** The previous release shares the journal during a deploy. Each version finishes what the other has begun. */
+// @module-tag full
 import type { CheckoutParams, StripePayments } from 'billonce/stripe'
 import { loseResponse } from 'billonce/testing'
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest'
@@ -57,7 +58,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
     ['previous', 'current'],
     ['current', 'previous'],
   ] as const)('that the %s version has begun', (first, second) => {
-    test('is created once after a lost response, and expires', { tags: 'full' }, async () => {
+    test('is created once after a lost response, and expires', async () => {
       const { shop, calls, versions } = setUp(params)
       shop.stripe.faults.add(loseResponse({ kind: 'create-session' }))
 
@@ -75,7 +76,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
     test.each([
       ['succeeded', 'paid'],
       ['failed', 'failed'],
-    ] as const)('has a debit that has %s', { tags: 'full' }, async (result, call) => {
+    ] as const)('has a debit that has %s', async (result, call) => {
       const { shop, calls, versions } = setUp(params)
 
       const url = await shop.open({}, versions[first])
@@ -92,7 +93,7 @@ describe.each<[string, Partial<CheckoutParams>]>([
 describe('after a create that Stripe has rejected', () => {
   const ARCHIVED = { line_items: [{ price: 'price_gone', quantity: 1 }] }
 
-  test('the note of the release 0.4.0 leads to no placeholder payment', { tags: 'full' }, async () => {
+  test('the note of the release 0.4.0 leads to no placeholder payment', async () => {
     const { shop, calls, versions } = setUp({}, createWithPlaceholders)
 
     await shop.checkout({ stripe: ARCHIVED }, versions.previous)
@@ -109,7 +110,6 @@ describe('after a create that Stripe has rejected', () => {
 
   test.each(['kept', 'lost', 'lost and rebuilt'])(
     'its placeholder payment is left alone if the journal is %s',
-    { tags: 'full' },
     async (journal) => {
       const { shop, calls, versions } = setUp({}, createWithPlaceholders)
 
