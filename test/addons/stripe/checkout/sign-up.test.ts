@@ -188,6 +188,29 @@ describe('after orders whose IDs the application has chosen', () => {
     expect(await checkout('plan:ada:2')).toBe(await open())
   })
 
+  test.for([
+    { isCanceled: false, subscriptions: 2 },
+    { isCanceled: true, subscriptions: 1 },
+  ])('a session under an ID of another form can be paid too, unless it is canceled: %j', async (row) => {
+    const { shop, stripe, subscribe, checkout } = openSaas()
+    const old = await checkout('sign-up-7')
+    if (row.isCanceled) await settled(shop.payments.cancel('sign-up-7'))
+
+    await subscribe()
+    stripe.paySession(old)
+
+    expect(stripe.ledger.subscriptions).toHaveLength(row.subscriptions)
+  })
+
+  test('a pending debit under an ID of another form starts no second subscription', async () => {
+    const { shop, stripe, click, checkout } = openSaas()
+    stripe.paySession(await checkout('sign-up-7'), DEBIT)
+
+    expect(await settled(shop.payments.find('sign-up-7'))).toMatchObject({ status: 'processing' })
+    expect(await click()).toMatchObject({ status: 'subscribed' })
+    expect(stripe.ledger.sessions).toHaveLength(1)
+  })
+
   test('continues after any number of canceled orders', async () => {
     const { shop, click } = openSaas()
     for (let number = 1; number <= 20; number += 1) await settled(shop.payments.cancel(`plan:ada:${number}`))
