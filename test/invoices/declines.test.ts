@@ -1,9 +1,10 @@
 /** Who hears of an invoice that cannot be charged, and when its card is sent again. */
 import { RevisionRefusedError } from 'billonce'
+import type { BillingClient } from 'billonce'
 import { deliverAll, DeliveryIncompleteError, recordEvidence } from 'billonce/admin'
 import type { InvoiceDecline } from 'billonce/invoices'
 import { expect, test } from 'vitest'
-import { HOUR_MS } from '../../src/core/util/time.ts'
+import { DAY_MS, HOUR_MS } from '../../src/core/util/time.ts'
 import { advanceTime, virtualTime } from '../support/world.ts'
 import { ID, REF, SCOPE, Shop } from './shop.ts'
 
@@ -240,11 +241,49 @@ test('the job throws if the same card is given again within its pause', async ()
   await advanceTime(1000)
   shop.giveCard('bad')
 
-  await expect(shop.job()).rejects.toMatchObject({ reason: 'too-soon', retryAfterMs: expect.any(Number) })
+  await expect(shop.job()).rejects.toMatchObject({
+    reason: 'too-soon',
+    retryAfterMs: expect.any(Number),
+    message: expect.stringContaining('Call again in 9 s'),
+  })
   await advanceTime(10_000)
   await shop.job()
 
   expect(shop.api.presented).toEqual(['bad', 'bad'])
+})
+
+/** Allows the declined card one more try after this time, and returns the job's error. */
+async function retryAfter(shop: Shop, client: BillingClient, ms: number): Promise<unknown> {
+  await advanceTime(ms)
+  shop.giveCard('bad')
+  return await shop.wait(shop.invoices.collect(client, ID)).then(
+    () => undefined,
+    (error: unknown) => error,
+  )
+}
+
+test('after seven daily declines, the card is charged an hour after the last', async () => {
+  const shop = new Shop()
+  const client = shop.openClient()
+  for (let day = 0; day < 7; day += 1) await retryAfter(shop, client, DAY_MS)
+  expect(shop.api.presented).toHaveLength(7)
+
+  shop.api.declines.delete('bad')
+  expect(await retryAfter(shop, client, HOUR_MS)).toBeUndefined()
+
+  expect(shop.api.charged).toEqual(['bad 5000'])
+})
+
+test('after daily declines, a job that keeps allowing a try gets eight in a day, and is told the time', async () => {
+  const shop = new Shop()
+  const client = shop.openClient()
+  for (let day = 0; day < 7; day += 1) await retryAfter(shop, client, DAY_MS)
+
+  const errors = []
+  for (let run = 0; run < 95; run += 1) errors.push(await retryAfter(shop, client, HOUR_MS / 4))
+
+  expect(shop.api.presented).toHaveLength(6 + 8)
+  expect(String(errors.at(-1))).toContain('Call again in 5 h')
 })
 
 test("gives one try for a mayRetryAt from a database whose clock is ahead of the journal's", async () => {

@@ -6,8 +6,28 @@ import { getExpiryMs, isCertainlyNotDone } from '../entry/entry.ts'
 import type { Attempt, JournalEntry } from '../entry/entry.ts'
 import { HOUR_MS, MINUTE_MS } from '../../util/time.ts'
 
+/**
+ * When a card may be sent under a new key. Returns 0 if its last revision was not rejected.
+ *
+ * @param revisions those that have presented this card, oldest first
+ */
+export function getNextTryAtMs(revisions: readonly JournalEntry[]): number {
+  /** Less than a day, because a daily job does not reach each invoice at the same hour. */
+  const MIN_DAILY_GAP_MS = 20 * HOUR_MS
+  const last = revisions.at(-1)
+  if (last?.state !== 'rejected') return 0
+
+  // A daily retry keeps within the daily limit by itself, so it does not lengthen the pause.
+  const isDailyRetry = (revision: JournalEntry, index: number): boolean => {
+    const previous = revisions[index - 1]
+    if (revision.state !== 'rejected' || previous?.state !== 'rejected') return false
+    return revision.settledAtMs - previous.settledAtMs >= MIN_DAILY_GAP_MS
+  }
+  return last.settledAtMs + getCardPauseMs(revisions.length - revisions.filter(isDailyRetry).length)
+}
+
 /** How long a card waits after this many rejections. That allows eight on the first day, and then two a day. */
-export function getCardPauseMs(rejections: number): number {
+function getCardPauseMs(rejections: number): number {
   const FIRST_PAUSE_MS = 10_000
   return Math.min(FIRST_PAUSE_MS * 4 ** (rejections - 1), 12 * HOUR_MS)
 }
