@@ -10,7 +10,7 @@ import { DAY_MS } from '../core/util/time.ts'
  * - `contradicted`: two results contradict each other. If `detail` is `refunded pi_…`, a Stripe order's payment was
  *   fully refunded before `onPaid` had succeeded, so that callback is skipped.
  * - `paid-twice`: two revisions of one operation took effect.
- * - `not-owed`: a charge has succeeded, but its invoice was closed or repriced meanwhile. `detail` is the payment's ID.
+ * - `not-owed`: a charge has succeeded, but its invoice was closed, repriced or reopened. `detail` is the payment's ID.
  * - `unknown`: it may have taken effect, here or from another device, and nothing more is sent. That includes an
  *   `accepted` write that was reported with another amount (`receipt-differs`), whose look-ups keep failing or are
  *   not understood (`look-up-failed`), or whose dialect has none (`no-look-up`).

@@ -21,6 +21,7 @@ import type { JournalEntry, PendingEntry } from '../core/model/entry/entry.ts'
 import { isUnhandled } from '../core/model/entry/handler-state.ts'
 import { advance } from '../core/model/entry/transitions.ts'
 import type { Outcome, Queued } from '../core/model/outcome/outcome.ts'
+import { describeWait } from '../core/util/time.ts'
 import { isUpToDate, loadRow, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
 import { decideNextStep } from './next-step.ts'
@@ -92,7 +93,7 @@ async function waitForRetryTime(collector: Collector, call: CollectCall, situati
   if (waitMs <= 0 || waitMs > MAX_RETRY_WAIT_MS) return situation
   if (clock.monotonicMs() + waitMs >= call.budget.deadlineAtMs)
     throw new RevisionRefusedError(
-      "The invoice's mayRetryAt is seconds ahead, but past the deadline of this call. Nothing was sent. Call again after retryAfterMs.",
+      `The invoice's mayRetryAt is just ahead, but past the deadline of this call. Nothing was sent. Call again in ${describeWait(waitMs)} (retryAfterMs).`,
       { reason: 'too-soon', retryAfterMs: waitMs },
     )
 
@@ -105,7 +106,7 @@ async function readSituation(collector: Collector, { id, budget }: CollectCall):
   const { deadlineAtMs, signal } = budget
   const revisions = await waitForJournal(journal, journal.findRevisions({ kind: 'charge', operationId: id }), budget)
 
-  const loading = loadRow(collector, id).then((row) => parseInvoice(id, row))
+  const loading = loadRow(collector, id).then(parseInvoice)
   const invoice = await raceDeadline(journal.clock, loading, deadlineAtMs, signal)
   if (signal?.aborted)
     throw new DeliveryAbortedError('The call was aborted. A charge that is stored is still sent.', {

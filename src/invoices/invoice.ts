@@ -51,7 +51,7 @@ export async function loadRow({ table, client }: Collector, id: string): Promise
  *
  * @throws {InvalidInputError} the row is missing or invalid
  */
-export function parseInvoice(id: string, row: Invoice | null | undefined): InvoiceFacts {
+export function parseInvoice(row: Invoice | null | undefined): InvoiceFacts {
   mustBe(
     row,
     'invoices.load',
@@ -91,7 +91,7 @@ export function parseInvoice(id: string, row: Invoice | null | undefined): Invoi
       customer,
       paymentMethod: card === DEFAULT_CARD ? undefined : card,
       description: row.description || undefined,
-      metadata: row.metadata ?? { invoice: id },
+      metadata: row.metadata ?? undefined,
     },
   }
 }

@@ -132,7 +132,7 @@ function isInvoice(table: InvoicesOptions, id: string, scope: string): boolean {
 /** The client limits the time for this itself, and pauses after a timeout. */
 async function isOwed({ table, client }: Collector, charge: DeliverableEntry): Promise<boolean> {
   const { operationId: id, scope } = charge
-  const invoice = parseInvoice(id, await table.load(id, { scope }))
+  const invoice = parseInvoice(await table.load(id, { scope }))
   if (isStillWanted(charge, invoice)) return true
 
   // If only the card was replaced, one prompt retry finds out whether the old one has paid.

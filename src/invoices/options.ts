@@ -38,8 +38,9 @@ export interface Invoice {
   /** A note that is sent with the charge. */
   readonly description?: string | null | undefined
   /**
-   * Your own JSON data, which is sent with the charge.
-   * @default `{ invoice: id }`, so that support can find the payment
+   * Your own JSON data, which is sent with the charge. billonce adds the invoice's ID as `invoice`, so that support can
+   * find the payment, unless you have a field of that name, or one whose value is that ID.
+   * @default `{ invoice: id }`
    */
   readonly metadata?: object | null | undefined
 }

@@ -16,6 +16,7 @@ import type {
   RejectedEntry,
   SucceededEntry,
 } from '../core/model/entry/entry.ts'
+import { getHandlerState } from '../core/model/entry/handler-state.ts'
 import { CHARGE_SEND_BEFORE_MS } from '../core/model/operation/builtin-writes.ts'
 import { isOpenFor, isPaidBy, loadRow, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
@@ -72,8 +73,13 @@ async function applyPayment(collector: Collector, entry: SucceededEntry): Promis
   mustBe(price, 'invoices', 'used with a dialect that repeats amount and currency')
   const payment = { scope, paymentId: receipt.id, ...price }
 
+  // The next failure replaces `invoiceFault`, so keep what it shows.
+  const wasPaid = entry.notes?.wasInvoicePaid ?? entry.notes?.invoiceFault === 'onPaid'
+  if (wasPaid) await setNotes(collector, entry, { wasInvoicePaid: true })
+
   let invoice = await load(collector, entry)
-  if (isOpenFor(entry, invoice)) {
+  // If a paid invoice is open again, a person has refunded or moved this payment.
+  if (isOpenFor(entry, invoice) && !wasPaid) {
     await blame(collector, entry, 'markPaid', () => markPaid(id, payment))
     invoice = await load(collector, entry)
     await blame(collector, entry, 'markPaid', () =>
@@ -87,8 +93,12 @@ async function applyPayment(collector: Collector, entry: SucceededEntry): Promis
 
   // A webhook may also have recorded the payment on an invoice that is void, or open at another price.
   const status = isPaidBy(invoice, receipt.id) && invoice.status
-  if (status === 'paid') await blame(collector, entry, 'onPaid', () => onPaid?.(id, payment))
-  else if (status !== 'refunded') await setNotes(collector, entry, { isNotOwed: true, unseen: true })
+  if (status === 'refunded') return
+  if (status !== 'paid') return void (await setNotes(collector, entry, { isNotOwed: true, unseen: true }))
+
+  // An `onPaid` that hangs or crashes the process stores no fault. A first run saves this write, because most succeed.
+  if (!wasPaid && (getHandlerState(entry)?.runs ?? 0) > 1) await setNotes(collector, entry, { wasInvoicePaid: true })
+  await blame(collector, entry, 'onPaid', () => onPaid?.(id, payment))
 }
 
 /** Goes on after a collected charge has ended unpaid, and its invoice is still open. */
@@ -185,7 +195,7 @@ async function raiseRejected(collector: Collector, entry: JournalEntry): Promise
 
 async function load(collector: Collector, entry: JournalEntry): Promise<InvoiceFacts> {
   const row = await blame(collector, entry, 'load', () => loadRow(collector, entry.operationId))
-  return await blame(collector, entry, 'invalid-invoice', () => parseInvoice(entry.operationId, row))
+  return await blame(collector, entry, 'invalid-invoice', () => parseInvoice(row))
 }
 
 /** Runs `work`. If that fails, stores the cause for the alert, so that support does not look in the wrong place. */

@@ -8,6 +8,8 @@ import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
 import type { EntryNotes, JournalEntry, RejectedEntry } from '../core/model/entry/entry.ts'
 import type { AnyWriteDefinition } from '../core/model/operation/operation.ts'
 import { readActionUrl } from '../core/model/outcome/outcome.ts'
+import { readJsonObject } from '../core/util/json.ts'
+import type { JsonObject } from '../core/util/json.ts'
 import { writeLog } from '../core/util/logger.ts'
 import { CALLBACK_TIMEOUT_MS, isUpToDate, loadRow, parseInvoice } from './invoice.ts'
 import type { Collector } from './invoice.ts'
@@ -24,8 +26,17 @@ export function createCall(
 ): Call {
   // Every client defines the built-in kinds.
   const definition = client.billingApi.definitions.get('charge') as AnyWriteDefinition
-  const { call } = readCall(client, definition, invoice.params, { operationId, revision })
+  const params = { ...invoice.params, metadata: addInvoiceId(invoice.params.metadata, operationId) }
+  const { call } = readCall(client, definition, params, { operationId, revision })
   return { ...call, background, tryAgain: revision > 1, isCollected: true }
+}
+
+/** Without the ID, neither the billing API's webhook nor support can tell which invoice a payment is for. */
+function addInvoiceId(given: object | undefined, id: string): JsonObject {
+  const metadata = readJsonObject(given ?? {}, 'invoice.metadata')
+  // An application that sends the ID under another name may have an API that rejects unknown fields.
+  const hasId = Object.values(metadata).some((value) => value === id || value === Number(id))
+  return hasId ? metadata : { invoice: id, ...metadata }
 }
 
 /** @param rejected `undefined` if the invoice has no card */
@@ -59,7 +70,7 @@ export async function passOnLink(collector: Collector, entry: JournalEntry): Pro
 
   try {
     // The link would have the customer confirm an old price or card.
-    if (!isUpToDate(entry, parseInvoice(id, await loadRow(collector, id)))) return entry
+    if (!isUpToDate(entry, parseInvoice(await loadRow(collector, id)))) return entry
 
     const action = { scope, url: readActionUrl(entry.nextAction) }
     const passing = Promise.resolve(onActionRequired(id, action)).then(() => true)

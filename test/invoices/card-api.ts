@@ -45,6 +45,8 @@ export class CardApi {
   readonly payments: Payment[] = []
   /** Every POST, including those that were turned away. */
   requests = 0
+  /** The parsed body of the last POST. */
+  lastBody: Body | undefined
   /** A status that a gateway sends in place of the API, or `lost` if the response is lost after the payment. */
   fault: number | 'lost' | undefined
   /** The cards that the bank declines, with their codes. A card whose name starts with `3ds` needs 3-D Secure. */
@@ -68,6 +70,10 @@ export class CardApi {
     return this.payments.map(({ card }) => card)
   }
 
+  forgetKeys(): void {
+    this.#byKey.clear()
+  }
+
   readonly fetch: typeof fetch = async (input, init) => {
     const request = new Request(input, init)
     const { pathname } = new URL(request.url)
@@ -76,6 +82,7 @@ export class CardApi {
 
     this.requests += 1
     const body = await request.text()
+    this.lastBody = JSON.parse(body) as Body
     if (pathname !== '/payments') return new Response('Not found', { status: 404 })
     if (typeof this.fault === 'number') return Response.json({ error: 'unavailable' }, { status: this.fault })
     if (body.includes('unknown-card'))

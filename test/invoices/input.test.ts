@@ -109,3 +109,36 @@ test.for([() => false, async () => true])('collect throws unless isInvoice retur
   await expect(shop.job()).rejects.toThrow('isInvoice')
   expect(shop.api.requests).toBe(0)
 })
+
+test.for<[object | null, object]>([
+  [null, { invoice: '42' }],
+  [{}, { invoice: '42' }],
+  [{ invoice: undefined }, { invoice: '42' }],
+  [{ source: 'import' }, { invoice: '42', source: 'import' }],
+  [{ toJSON: () => ({ source: 'model' }) }, { invoice: '42', source: 'model' }],
+  [{ invoice: '2030/001' }, { invoice: '2030/001' }],
+  [{ order: '42' }, { order: '42' }],
+  [{ order: 42 }, { order: 42 }],
+  [{ order: { id: '42' } }, { invoice: '42', order: { id: '42' } }],
+])('the metadata %j is sent as %j', async ([metadata, sent]) => {
+  const shop = new Shop()
+  shop.update({ metadata })
+
+  await shop.run((billing) => shop.invoices.collect(billing, '42'))
+
+  expect(shop.api.lastBody?.metadata).toEqual(sent)
+})
+
+test('a charge that waits keeps its body if only its metadata changes', async () => {
+  const shop = new Shop()
+  shop.update({ metadata: { order: ID } })
+  shop.api.fault = 503
+  await shop.job()
+
+  shop.update({ metadata: {} })
+  shop.api.fault = undefined
+  await shop.job({})
+
+  expect(shop.api.charged).toEqual(['old 5000'])
+  expect(shop.api.lastBody?.metadata).toEqual({ order: ID })
+})

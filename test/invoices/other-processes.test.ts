@@ -15,6 +15,7 @@ import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.
 import { advanceTime, settled, virtualTime } from '../support/world.ts'
 import { describeApi } from './card-api.ts'
 import { ID, REF, Shop } from './shop.ts'
+import type { ShopOptions } from './shop.ts'
 
 inlineSqliteThread()
 
@@ -114,11 +115,11 @@ describe('a restored journal', () => {
   async function restore(
     card: string,
     afterBackup: (shop: Shop) => Promise<void>,
-    { fault = 429, changes = {} }: { fault?: number; changes?: Partial<Invoice> } = {},
+    { fault = 429, changes = {}, client = {} }: { fault?: number; changes?: Partial<Invoice> } & ShopOptions = {},
   ): Promise<Shop> {
     const file = openFile()
     const [live, backup] = [file('live.sqlite'), file('backup.sqlite')]
-    const shop = new Shop({ driver: 'fresh', journal: live.open() })
+    const shop = new Shop({ driver: 'fresh', journal: live.open(), client })
     shop.update({ paymentMethod: card })
     shop.api.fault = fault
     await shop.job()
@@ -159,6 +160,21 @@ describe('a restored journal', () => {
     expect(shop.api.charged).toEqual(['old 5000'])
     expect(shop.invoice.status).toBe(status)
     expect(await shop.listAlerts()).toEqual(alerts)
+  })
+
+  test('a job charges again if the invoice was restored too, and its key has expired', { tags: 'full' }, async () => {
+    const loseTwoDays = async (before: Shop): Promise<void> => {
+      await before.work(48 * 60, 48 * 60)
+      before.update({ status: 'open', paymentId: null })
+      before.api.forgetKeys()
+    }
+    const shop = await restore('old', loseTwoDays, { client: { operationIds: undefined } })
+    expect(shop.api.charged).toEqual(['old 5000'])
+    expect(await shop.listAlerts()).toEqual(['expired send-before'])
+
+    await shop.job()
+
+    expect(shop.api.charged).toEqual(['old 5000', 'old 5000'])
   })
 
   test(

@@ -16,7 +16,7 @@ const AFTER_NOT_APPLIED =
   'If you will bill it by hand, close the invoice before you record "not applied", or its next job charges the card too. Otherwise run that job afterwards, because billonce starts no payment by itself after such a decision.'
 
 export const NOT_OWED: Advice = {
-  summary: 'It was paid, but its invoice was closed or repriced meanwhile, so onPaid has not run.',
+  summary: 'It was paid, but its invoice was closed, repriced or reopened before onPaid had succeeded.',
   checks: ["Look the payment up at the billing API. Its ID is the alert's detail. It may be refunded already."],
   choices: [
     [
@@ -29,7 +29,7 @@ export const NOT_OWED: Advice = {
     ],
   ],
   notes: [
-    'If the invoice has not changed, check that load returns the paymentId that markPaid has stored, and that your own webhook stores it too.',
+    'If the invoice has not changed, check that load reads your primary database, that it returns the paymentId that markPaid has stored, and that your own webhook stores it too.',
   ],
 }
 
