@@ -6,7 +6,6 @@ import type * as Admin from 'billonce/admin'
 import type { JournalStore } from 'billonce/extend'
 import { status } from 'billonce/testing'
 import { beforeAll, describe, expect, test } from 'vitest'
-import type { retryRejected } from '../../src/admin/retry.ts'
 import { hasReleases, loadRelease, PREVIOUS_RELEASE } from '../support/releases.ts'
 import { advanceTime, BASE_URL, coffee, SCOPE, settled, setUp, virtualTime } from '../support/world.ts'
 
@@ -21,7 +20,7 @@ const tokens = { meter: 'tokens', quantity: 900 }
 const op = { operationId: 'op-1' }
 
 describe.runIf(hasReleases())('beside the previous release', () => {
-  let previous: typeof Billonce & typeof Admin & { retryRejected: typeof retryRejected }
+  let previous: typeof Billonce & typeof Admin
 
   beforeAll(async () => {
     previous = await loadRelease(PREVIOUS_RELEASE, 'billonce', 'billonce/admin')
@@ -66,7 +65,7 @@ describe.runIf(hasReleases())('beside the previous release', () => {
       let writes = 0
       const stepIn = async <T>(result: T): Promise<T> => {
         if (++writes !== nth) return result
-        await Promise.allSettled([previous.retryRejected(old, { kind: 'usage', ...op })])
+        await Promise.allSettled([previous.retryOperation(old, { kind: 'usage', ...op }, decision)])
         await Promise.all([call(old), old.resume()])
         return result
       }

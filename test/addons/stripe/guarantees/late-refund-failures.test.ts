@@ -3,6 +3,7 @@ import { findAlerts } from 'billonce/admin'
 import type { StripePaymentsOptions } from 'billonce/stripe'
 import { describe, expect, test, vi } from 'vitest'
 import { hasReleases, PREVIOUS_RELEASE } from '../../../support/releases.ts'
+import type { Release } from '../../../support/releases.ts'
 import { settled, virtualTime } from '../../../support/world.ts'
 import { chairs, openShop } from '../shop.ts'
 import type { Shop } from '../shop.ts'
@@ -127,8 +128,11 @@ test('a restricted key without Events still refunds, and onError names the permi
 })
 
 describe.skipIf(!hasReleases())('beside the previous release', { tags: 'full' }, () => {
-  async function createPrevious({ journal, stripe }: Shop, more: Options = {}) {
-    const create = await loadPayments(PREVIOUS_RELEASE)
+  /** The last release whose refunds leave no mark in the journal. */
+  const UNMARKED = '0.24.0'
+
+  async function createPrevious({ journal, stripe }: Shop, more: Options = {}, release: Release = PREVIOUS_RELEASE) {
+    const create = await loadPayments(release)
     const options = { scope: 'shop/test', secretKey: 'sk_test_1', returnUrl: 'https://shop.example/thanks' }
     return create({ ...options, journal, fetch: stripe.fetch, order: () => chairs, onPaid() {}, ...more })
   }
@@ -145,10 +149,10 @@ describe.skipIf(!hasReleases())('beside the previous release', { tags: 'full' },
   })
 
   test.each<Options>([{}, { onReversed() {} }, { onSubscription() {} }])(
-    "finds the failure of that release's refund at once with onRefundFailed, beside %o",
+    'finds the failure of an unmarked refund at once with onRefundFailed, beside %o',
     async (options) => {
       const shop = await openPaidShop()
-      await refund({ payments: await createPrevious(shop) })
+      await refund({ payments: await createPrevious(shop, {}, UNMARKED) })
       failFirstRefund(shop)
       vi.advanceTimersByTime(DAY_MS)
 
@@ -158,9 +162,9 @@ describe.skipIf(!hasReleases())('beside the previous release', { tags: 'full' },
     },
   )
 
-  test("finds the failure of that release's refund only after the next refund", async () => {
+  test('finds the failure of an unmarked refund only after the next refund', async () => {
     const shop = await openPaidShop()
-    await refund({ payments: await createPrevious(shop) })
+    await refund({ payments: await createPrevious(shop, {}, UNMARKED) })
     failFirstRefund(shop)
     expect(await runCron(shop, 3 * HOUR_MS)).toBe(0)
 

@@ -2,11 +2,14 @@
 import type { JournalEntry, JournalStore } from 'billonce/extend'
 import type { StripePayments, StripePaymentsOptions } from 'billonce/stripe'
 import * as currentCodec from '../../../../src/core/journal/codec.ts'
-import { loadRelease } from '../../../support/releases.ts'
+import type { Orders } from '../../../../src/addons/stripe/order/orders.ts'
+import { loadRelease, PREVIOUS_RELEASE } from '../../../support/releases.ts'
 import type { Release } from '../../../support/releases.ts'
+import { otherOrders } from '../checkout/any-mode.ts'
 
 export type CreatePayments = (options: StripePaymentsOptions) => StripePayments
 type Codec = Pick<typeof currentCodec, 'decodeEntry' | 'encodeEntry'>
+type Exports = Codec & { stripePayments: CreatePayments; Orders?: typeof Orders }
 
 /** The methods that 0.1.0 lacks. They do nothing, as in a shop that cannot call them. */
 const MISSING = {
@@ -16,11 +19,13 @@ const MISSING = {
 
 export async function loadPayments(version: Release): Promise<CreatePayments> {
   const codec = version === '0.1.0' ? './src/stores/codec.ts' : './src/core/journal/codec.ts'
-  const release = await loadRelease<Codec & { stripePayments: CreatePayments }>(version, 'billonce/stripe', codec)
-  return ({ journal, ...options }) => ({
-    ...MISSING,
-    ...release.stripePayments({ ...options, journal: journal && withCodec(journal, release) }),
-  })
+  const orders = version === PREVIOUS_RELEASE ? ['./src/addons/stripe/order/orders.ts'] : []
+  const release = await loadRelease<Exports>(version, 'billonce/stripe', codec, ...orders)
+  return ({ journal, ...options }) => {
+    const payments = release.stripePayments({ ...options, journal: journal && withCodec(journal, release) })
+    if (release.Orders) otherOrders.set(payments.checkout, release.Orders)
+    return { ...MISSING, ...payments }
+  }
 }
 
 /** The journal as a release reads and writes it: fields that its codec does not know are dropped. */
