@@ -10,7 +10,7 @@ export type { OperationRef } from './delivery/find-outcome.ts'
 export { runReconcile, applyEvidence, describeRefusal, getEvidenceRules, recordLookUp } from './delivery/evidence.ts'
 export type { WriteContext } from './delivery/context.ts'
 export type { ReconcileProgress, ReconcileSummary } from './delivery/evidence.ts'
-export type { InvoiceHooks } from './delivery/invoice-hooks.ts'
+export type { InvoiceHooks, InvoiceSettings } from './delivery/invoice-hooks.ts'
 export {
   clearReplacedAlerts,
   decideOpeningOrEmit,

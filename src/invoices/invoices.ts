@@ -5,14 +5,14 @@ import { getInternals } from '../core/client/internals.ts'
 import type { InvoicesOption } from '../core/client/options.ts'
 import { mustBe } from '../core/errors.ts'
 import { isFetchingLostResponse } from '../core/feature-api.ts'
-import type { InvoiceHooks } from '../core/feature-api.ts'
+import type { InvoiceSettings } from '../core/feature-api.ts'
 import type { DeliverableEntry } from '../core/model/entry/entry.ts'
 import type { ChargeReceipt } from '../core/model/operation/builtin-writes.ts'
 import { readOperationId } from '../core/model/operation/key.ts'
 import type { Outcome, Queued } from '../core/model/outcome/outcome.ts'
 import { assertKnownOptions, readMs } from '../core/util/option-readers.ts'
 import { collect } from './collect.ts'
-import { isStillWanted, matches, mayBeRecorded, parseInvoice } from './invoice.ts'
+import { isStillWanted, loadRow, matches, mayBeRecorded, parseInvoice } from './invoice.ts'
 import type { Collector } from './invoice.ts'
 import { assertClientFits, assertOptions } from './options.ts'
 import type { CollectOptions, InvoicesOptions } from './options.ts'
@@ -85,27 +85,31 @@ export function defineInvoices(options: InvoicesOptions): Invoices {
   assertOptions(options)
   const table = { ...options }
 
-  const createHooks = (getClient: () => object): InvoiceHooks => {
-    const getCollector = (): Collector => ({ table, client: getInternals(getClient()) })
-    return {
-      isInvoice: ({ kind, operationId, scope }) => kind === 'charge' && isInvoice(table, operationId, scope),
-      isOwed: (charge) => isOwed(getCollector(), charge),
-      settle: (charge) => settle(getCollector(), charge),
-      // The caller of `charge` gets the link itself.
-      onAccepted: async (entry) => (entry.notes?.isCollected ? await passOnLink(getCollector(), entry) : entry),
-    }
+  const connected: InvoiceSettings = {
+    isInvoice: ({ kind, operationId, scope }) => kind === 'charge' && isInvoice(table, operationId, scope),
+    createHooks(getClient) {
+      const getCollector = (): Collector => ({ table, client: getInternals(getClient()) })
+      return {
+        isInvoice: connected.isInvoice,
+        assertFound: (id) => assertFound(getCollector(), id),
+        isOwed: (charge) => isOwed(getCollector(), charge),
+        settle: (charge) => settle(getCollector(), charge),
+        // The caller of `charge` gets the link itself.
+        onAccepted: async (entry) => (entry.notes?.isCollected ? await passOnLink(getCollector(), entry) : entry),
+      }
+    },
   }
 
   return {
     connect(clientOptions) {
       assertClientFits(table, clientOptions)
-      return createHooks
+      return connected
     },
 
     async collect(billing, givenId, collectOptions = {}) {
       const { calls, runIsolated, settings } = getInternals(billing)
       calls.assertOpen()
-      mustBe(settings.invoices === createHooks, 'billing', 'a client that has these invoices as its option invoices')
+      mustBe(settings.invoices === connected, 'billing', 'a client that has these invoices as its option invoices')
       assertKnownOptions(collectOptions, ['background', 'deadlineMs', 'signal'], '')
       assertSignal(collectOptions.signal)
 
@@ -127,6 +131,34 @@ function isInvoice(table: InvoicesOptions, id: string, scope: string): boolean {
   const answer: unknown = table.isInvoice ? table.isInvoice(id, { scope }) : true
   mustBe(typeof answer === 'boolean', 'invoices.isInvoice', 'a function that returns true or false, and no promise')
   return answer
+}
+
+/** A charge without an invoice would be billed, and its result would reach no function. */
+async function assertFound(collector: Collector, operationId: string): Promise<void> {
+  // An application that passes `isInvoice` has sorted its charges already.
+  if (collector.table.isInvoice) return
+
+  // If the database is down, the invoice may well exist, and its payment can ship later.
+  const isMissing = await loadRow(collector, operationId).then((row) => !row, isInvalidIdError)
+  if (!isMissing) return
+
+  // A stored charge may be paid, so its caller has to get the outcome.
+  const revisions = await collector.client.journal.findRevisions({ kind: 'charge', operationId })
+  mustBe(
+    revisions.length > 0,
+    'operationId',
+    'the ID of an invoice that invoices.load finds, so commit the invoice first. If this charge is for something else, pass isInvoice to defineInvoices, and handle it in onSettled.charge',
+  )
+}
+
+/**
+ * Whether `load` has thrown because no row can have this ID, as for `top-up-1` in a `uuid` or `integer` column. That is
+ * PostgreSQL's `invalid_text_representation` (https://www.postgresql.org/docs/current/errcodes-appendix.html), which
+ * Drizzle passes on as `cause`, or Mongoose's `CastError` (https://mongoosejs.com/docs/tutorials/query_casting.html).
+ */
+function isInvalidIdError(error: unknown): boolean {
+  const { cause, code, name } = Object(error) as { cause?: { code?: unknown }; code?: unknown; name?: unknown }
+  return (code ?? cause?.code) === '22P02' || name === 'CastError'
 }
 
 /** The client limits the time for this itself, and pauses after a timeout. */

@@ -115,7 +115,7 @@ export interface InvoicesOptions {
    *
    * @example
    * const invoices = defineInvoices({ ...table, isInvoice: (id) => id.startsWith('inv-') })
-   * @default every charge of the client is an invoice
+   * @default every charge of the client is an invoice, so `charge` throws if `load` finds none
    */
   readonly isInvoice?: ((id: string, context: InvoiceContext) => boolean) | undefined
 }

@@ -90,6 +90,20 @@ describe('the command line', () => {
     expect(shop.api.charged).toEqual(['new 5000'])
   })
 
+  test("resume with another onSettled leaves an invoice's outcome, and does not fail for it", async () => {
+    const shop = openShop()
+    shop.update({ paymentMethod: '3ds' })
+    await shop.job()
+    shop.api.payments[0]!.status = 'paid'
+
+    await shop.restart({ invoices: undefined, onSettled: { charge: () => shop.calls.push('own') } })
+    const { code, stderr } = await shop.runCommand('resume')
+
+    expect(code).toBe(0)
+    expect(stderr).toContain('Your application runs the handler')
+    expect(shop.calls).not.toContain('own')
+  })
+
   test.for(casesOfRun(['resume', 'retry']))(
     '%s without invoices leaves the charge to the application, and says why',
     async (command) => {

@@ -1,9 +1,18 @@
 /** What the client option `invoices` adds to a client. `billonce/invoices` implements it, so a page does not load it. */
 import type { AcceptedEntry, DeliverableEntry, JournalEntry } from '../model/entry/entry.ts'
+import type { OperationIdentity } from '../model/operation/key.ts'
 
-export interface InvoiceHooks {
-  /** Whether the entry is an invoice's charge. Other charges go to the options `isOwed` and `onSettled`. */
-  isInvoice(entry: JournalEntry): boolean
+/** The option `invoices`, as a client's settings hold it. */
+export interface InvoiceSettings {
+  /** Whether the operation is an invoice's charge. Other charges go to the options `isOwed` and `onSettled`. */
+  readonly isInvoice: (operation: Omit<OperationIdentity, 'subject'>) => boolean
+  /** Creates the hooks of one client. With `createTenants`, each scope has its own. */
+  readonly createHooks: (getClient: () => object) => InvoiceHooks
+}
+
+export interface InvoiceHooks extends Pick<InvoiceSettings, 'isInvoice'> {
+  /** Rejects if a new charge that does not come from `collect` would be taken for an invoice that does not exist. */
+  assertFound(operationId: string): Promise<void>
   /** Takes the place of the option `isOwed`. */
   isOwed(charge: DeliverableEntry): Promise<boolean>
   /** Takes the place of `onSettled.charge`. If it rejects, it runs again. */

@@ -5,7 +5,7 @@
 import { getErrorPauseEndMs, isPausedForErrors } from '../model/decisions/error-pause.ts'
 import { toSupersededEvent } from '../model/decisions/next-action.ts'
 import { isCheckoutTry } from '../model/entry/checkout-try.ts'
-import { isDeliverable, isUnanswered } from '../model/entry/entry.ts'
+import { isDeliverable, isLeftToInvoices, isUnanswered } from '../model/entry/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../model/entry/entry.ts'
 import type { EntryEvent } from '../model/entry/entry-event.ts'
 import { setNextAttempt } from '../model/entry/transitions.ts'
@@ -70,7 +70,7 @@ export class PurchaseGuard {
     if (found.kind !== 'resend') return 'changed'
 
     const answer =
-      purchase.kind === 'charge' && owedCheck
+      purchase.kind === 'charge' && owedCheck && !isLeftToInvoices(purchase, this.#context)
         ? await owedCheck.ask(purchase, this.#waiters.foremost)
         : answerWithoutCheck(purchase, journal.clock.nowMs())
     // A call may have reopened the charge meanwhile, at another price.
