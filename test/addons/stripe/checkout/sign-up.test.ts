@@ -5,9 +5,11 @@ import type { SignUpAnswer, SignUpParams } from 'billonce/stripe'
 import { loseRequest } from 'billonce/testing'
 import type { StripeOptions } from 'billonce/testing/stripe'
 import { describe, expect, test, vi } from 'vitest'
+import { runBlock } from '../../../docs/run-block.ts'
 import { advanceTime, settled, virtualTime } from '../../../support/world.ts'
-import { DAY_MS, DEBIT, expiredKey, stripeError, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
+import { DAY_MS, DEBIT, expiredKey, HOUR_MS, stripeError, THREE_D_SECURE, VISA } from '../guarantees/actions.ts'
 import { openShop } from '../shop.ts'
+import type { Shop } from '../shop.ts'
 import { createJournal } from '../simulation/database.ts'
 import { checkoutInAnyMode } from './any-mode.ts'
 
@@ -35,9 +37,9 @@ function openSaas(options?: StripeOptions) {
     stripe.paySession(await open(params), card)
     return stripe.ledger.subscriptions.at(-1)?.id ?? ''
   }
-  const checkout = async (id: string): Promise<string> => {
+  const checkout = async (id: string, customer = 'cus_1'): Promise<string> => {
     const answer = await settled(
-      checkoutInAnyMode(shop.payments, id, { stripe: { ...PRO, mode: 'subscription' }, customer: 'cus_1' }),
+      checkoutInAnyMode(shop.payments, id, { stripe: { ...PRO, mode: 'subscription' }, customer }),
     )
     return answer.status === 'requires-action' ? answer.url : expect.fail(`No page: ${JSON.stringify(answer)}`)
   }
@@ -268,6 +270,87 @@ describe('after orders whose IDs the application has chosen', () => {
     const other = await checkout('add-on:ada:4')
     expect((await click()).orderId).toBe('plan:ada:1')
     expect(stripe.session(other).status).toBe('open')
+  })
+})
+
+describe('the upgrade script for sign-ups under other IDs', () => {
+  /** Returns the printed lines. */
+  async function runScript(shop: Shop, unpaidOrderIds: string[], payments = shop.newBackend()): Promise<string[]> {
+    const printed: string[] = []
+    const console = { log: (line: string) => void printed.push(line) }
+
+    await settled(runBlock('docs/upgrading.md', 'unpaidOrderIds', { payments, unpaidOrderIds, console }, 'undefined'))
+    return printed
+  }
+
+  test('continues after an unpaid subscription, and leaves each customer one subscription', async () => {
+    const { shop, stripe, checkout } = openSaas()
+    const createdAt = new Date(Date.now() - DAY_MS)
+    const signUp = (name: string) =>
+      settled(shop.payments.signUp(`plan:${name}`, { stripe: PRO, customer: `cus_${name}`, createdAt }))
+    const listLive = (name: string) =>
+      stripe.ledger.subscriptions.filter(({ customer, status }) => customer === `cus_${name}` && status !== 'canceled')
+
+    const names = ['paid', 'debit', 'unpaid', 'open']
+    const ids = names.map((name) => `old-${name}`)
+    const paid = await checkout('old-paid', 'cus_paid')
+    const debit = await checkout('old-debit', 'cus_debit')
+    const unpaid = await checkout('old-unpaid', 'cus_unpaid')
+    const open = await checkout('old-open', 'cus_open')
+    stripe.paySession(paid, VISA)
+    stripe.paySession(debit, DEBIT)
+    stripe.paySession(unpaid, DEBIT)
+    stripe.settle(stripe.sessionIntent(unpaid)?.id ?? '', 'failed')
+    const subscription = listLive('unpaid')[0]?.id ?? ''
+
+    expect(await runScript(shop, ids)).toEqual([
+      'old-debit: processing',
+      expect.stringMatching(`^old-unpaid: SubscriptionUnpaidError: .*${subscription}`),
+    ])
+    expect(stripe.session(open).status).toBe('expired')
+    expect(stripe.sessionIntent(debit)?.status).toBe('processing')
+    expect(await signUp('unpaid')).toMatchObject({ status: 'subscribed' })
+
+    stripe.cancelSubscription(subscription)
+    stripe.settle(stripe.sessionIntent(debit)?.id ?? '', 'succeeded')
+    expect(await runScript(shop, ids)).toEqual([])
+    expect(shop.told).toEqual(['old-paid', 'old-debit'])
+
+    for (const name of names) {
+      const answer = await signUp(name)
+      if (answer.status === 'requires-action') stripe.paySession(answer.url)
+    }
+    stripe.paySession(open)
+
+    expect(names.map((name) => listLive(name).length)).toEqual([1, 1, 1, 1])
+    expect(stripe.ledger.subscriptions).toHaveLength(5)
+  })
+
+  test('prints an order in 3-D Secure, which signUp does not wait for, until it is closed with force', async () => {
+    const { shop, stripe, click, checkout } = openSaas({ expireDuringPayment: 'let-finish' })
+    stripe.paySession(await checkout('sign-up-7'), THREE_D_SECURE)
+
+    expect(await runScript(shop, ['sign-up-7'])).toEqual(['sign-up-7: processing'])
+    expect(await click()).toMatchObject({ status: 'requires-action' })
+
+    await advanceTime(HOUR_MS)
+    await settled(shop.payments.cancel('sign-up-7', { force: { by: 'Ada', why: 'abandoned' } }))
+    expect(await runScript(shop, ['sign-up-7'])).toEqual([])
+  })
+
+  test.for([
+    ['is down', () => Promise.reject(new TypeError('fetch failed'))],
+    ['rejects the key', () => Promise.resolve(Response.json({ error: { code: 'api_key_expired' } }, { status: 401 }))],
+  ] as const)('prints every order while Stripe %s', async ([, fetch]) => {
+    const { shop, stripe, checkout } = openSaas()
+    const ids = ['sign-up-7', 'sign-up-8']
+    const urls = [await checkout('sign-up-7'), await checkout('sign-up-8', 'cus_2')]
+
+    const printed = await runScript(shop, ids, shop.newBackend({ fetch }))
+    expect(printed).toEqual(ids.map((id) => expect.stringMatching(`^${id}: .*Error`)))
+
+    expect(await runScript(shop, ids)).toEqual([])
+    expect(urls.map((url) => stripe.session(url).status)).toEqual(['expired', 'expired'])
   })
 })
 
