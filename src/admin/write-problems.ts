@@ -1,6 +1,6 @@
 /** The problems that an ordinary write's state shows. Pages load this file, so it imports no add-on. */
 import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
-import { isDeliverable } from '../core/model/entry/entry.ts'
+import { getLinkDueAtMs, isDeliverable } from '../core/model/entry/entry.ts'
 import type { Contradiction, JournalEntry } from '../core/model/entry/entry.ts'
 import { DAY_MS } from '../core/util/time.ts'
 
@@ -135,7 +135,7 @@ export function listWriteProblems(entry: JournalEntry, revisions: readonly Journ
     if (isCheckoutTry(entry))
       return [{ reason: 'action-required', detail, sinceMs: (entry.notes?.unpaidAtMs ?? namedAtMs) + MAX_CHALLENGE_MS }]
     // Once a caller has received the link, the customer may simply have abandoned the payment.
-    return isUnseen ? [...doubts, { reason: 'action-required', detail, sinceMs: namedAtMs }] : doubts
+    return isUnseen ? [...doubts, { reason: 'action-required', detail, sinceMs: getLinkDueAtMs(entry) }] : doubts
   }
 
   const sinceMs = entry.settledAtMs

@@ -16,26 +16,27 @@ import {
 import { buildOutcome, waitForJournal } from '../core/feature-api.ts'
 import type { WaitBudget } from '../core/feature-api.ts'
 import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
-import { isOpen, toEntryGlimpse } from '../core/model/entry/entry.ts'
+import { isOpen, isWithCustomer, toEntryGlimpse } from '../core/model/entry/entry.ts'
 import type { JournalEntry, PendingEntry } from '../core/model/entry/entry.ts'
 import { isUnhandled } from '../core/model/entry/handler-state.ts'
 import { advance } from '../core/model/entry/transitions.ts'
+import type { OperationId } from '../core/model/operation/key.ts'
 import type { Outcome, Queued } from '../core/model/outcome/outcome.ts'
 import { describeWait } from '../core/util/time.ts'
-import { isUpToDate, loadRow, parseInvoice } from './invoice.ts'
+import { describeDecline, notifyUnlessLooping } from './decline.ts'
+import { isUpToDate, loadRow, MAX_CLOCK_LEAD_MS, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
+import { renewLinkIfAsked, resendLink } from './link.ts'
 import { decideNextStep } from './next-step.ts'
 import type { NextStep } from './next-step.ts'
-import { createCall, describeDecline, passOnLink, setNotes } from './steps.ts'
+import { createCall, setNotes } from './steps.ts'
 
 /** A call cancels, sends, and follows a decline with the next card. The handler does whatever is left after that. */
 const MAX_ROUNDS = 5
-/** The application's database may be ahead of the journal's clock, so a call waits for a `mayRetryAt` this near. */
-const MAX_RETRY_WAIT_MS = 10_000
 const NO_CARD = 'a card that was not declined. To be told of an invoice without one instead, pass onDeclined'
 
 export interface CollectCall {
-  readonly id: string
+  readonly id: OperationId
   readonly background: boolean
   readonly budget: WaitBudget
 }
@@ -90,7 +91,7 @@ async function waitForRetryTime(collector: Collector, call: CollectCall, situati
   if (invoice.status !== 'open' || (step.kind !== 'rejected' && step.kind !== 'send')) return situation
 
   const waitMs = Math.ceil((invoice.mayRetryAtMs ?? 0) - clock.nowMs())
-  if (waitMs <= 0 || waitMs > MAX_RETRY_WAIT_MS) return situation
+  if (waitMs <= 0 || waitMs > MAX_CLOCK_LEAD_MS) return situation
   if (clock.monotonicMs() + waitMs >= call.budget.deadlineAtMs)
     throw new RevisionRefusedError(
       `The invoice's mayRetryAt is just ahead, but past the deadline of this call. Nothing was sent. Call again in ${describeWait(waitMs)} (retryAfterMs).`,
@@ -136,7 +137,8 @@ async function takeStep(
 
     case 'continue': {
       assertCollectible(step.entry, invoice)
-      const entry = await passOnLink(collector, step.entry)
+      const renewed = await waitForJournal(client.journal, renewLinkIfAsked(collector, step.entry, invoice), budget)
+      const entry = await resendLink(collector, renewed)
       const outcome = await calls.continue(entry, { background, isCollected: true }, budget)
 
       const hasEnded = ['succeeded', 'rejected', 'canceled'].includes(outcome.status)
@@ -148,7 +150,7 @@ async function takeStep(
       // The handler leaves a checkout's decline to the page, so nobody has asked for another card yet.
       if (isCheckoutTry(step.entry)) {
         mustBe(table.onDeclined, 'invoice.paymentMethod', NO_CARD)
-        await table.onDeclined(id, describeDecline(collector, step.entry, revisions))
+        await notifyUnlessLooping(collector, id, describeDecline(collector, id, step.entry, revisions))
       }
       return await calls.continue(step.entry, { background, isCollected: true }, budget)
 
@@ -160,7 +162,7 @@ async function takeStep(
 
     case 'no-card':
       mustBe(table.onDeclined, 'invoice.paymentMethod', NO_CARD)
-      await table.onDeclined(id, describeDecline(collector, undefined, revisions))
+      await notifyUnlessLooping(collector, id, describeDecline(collector, id, undefined, revisions))
       return step.entry && (await reportAndEndAlert(collector, step.entry, budget))
 
     default:
@@ -205,9 +207,8 @@ function assertNotInTheWay(entry: JournalEntry, invoice: InvoiceFacts): void {
   if (invoice.status !== 'open' || !isOpen(entry)) return
 
   const isOwn = entry.notes?.isCollected === true
-  const isWithCustomer = entry.state === 'accepted' && entry.progress === 'requires_action'
   const goesOn = isOwn
-    ? !isWithCustomer || isUpToDate(entry, invoice)
+    ? !isWithCustomer(entry) || isUpToDate(entry, invoice)
     : !isCheckoutTry(entry) && isUpToDate(entry, invoice)
   if (goesOn) return
 

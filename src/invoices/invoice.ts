@@ -13,6 +13,8 @@ import type { JsonObject } from '../core/util/json.ts'
 import type { Invoice, InvoicesOptions, InvoiceStatus } from './options.ts'
 
 export const CALLBACK_TIMEOUT_MS = 10_000
+/** The application's database may be ahead of the journal's clock, so a `mayRetryAt` this near means "now". */
+export const MAX_CLOCK_LEAD_MS = 10_000
 const STATUSES: readonly InvoiceStatus[] = ['open', 'paid', 'void', 'canceled', 'refunded', 'uncollectible']
 const DEFAULT_CARD = 'default'
 

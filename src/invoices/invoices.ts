@@ -14,10 +14,10 @@ import { assertKnownOptions, readMs } from '../core/util/option-readers.ts'
 import { collect } from './collect.ts'
 import { isStillWanted, loadRow, matches, mayBeRecorded, parseInvoice } from './invoice.ts'
 import type { Collector } from './invoice.ts'
+import { resendLink, sendLink } from './link.ts'
 import { assertClientFits, assertOptions } from './options.ts'
 import type { CollectOptions, InvoicesOptions } from './options.ts'
 import { settle } from './settle.ts'
-import { passOnLink } from './steps.ts'
 
 export type {
   CollectOptions,
@@ -87,6 +87,7 @@ export function defineInvoices(options: InvoicesOptions): Invoices {
 
   const connected: InvoiceSettings = {
     isInvoice: ({ kind, operationId, scope }) => kind === 'charge' && isInvoice(table, operationId, scope),
+    sendsLinks: table.onActionRequired !== undefined,
     createHooks(getClient) {
       const getCollector = (): Collector => ({ table, client: getInternals(getClient()) })
       return {
@@ -95,7 +96,8 @@ export function defineInvoices(options: InvoicesOptions): Invoices {
         isOwed: (charge) => isOwed(getCollector(), charge),
         settle: (charge) => settle(getCollector(), charge),
         // The caller of `charge` gets the link itself.
-        onAccepted: async (entry) => (entry.notes?.isCollected ? await passOnLink(getCollector(), entry) : entry),
+        onAccepted: async (entry) => (entry.notes?.isCollected ? await sendLink(getCollector(), entry) : entry),
+        resendLink: (entry) => resendLink(getCollector(), entry),
       }
     },
   }

@@ -28,8 +28,8 @@ export interface Invoice {
    */
   readonly paymentId: string | number | bigint | null
   /**
-   * From this time on, the next `collect` gives a card that was declined earlier one more try. Set it to the current time
-   * whenever the customer gives a card, even the same one.
+   * From this time on, the next `collect` gives a card that was declined earlier one more try, or sends the link of an
+   * open 3-D Secure again. Set it to the current time whenever the customer gives a card, even the same one.
    * @default none; a declined card is not sent again
    */
   readonly mayRetryAt?: Date | string | null | undefined
@@ -70,12 +70,22 @@ export interface InvoiceDecline extends InvoiceContext {
   readonly code: string
   /** How often this card was declined for this invoice. 0 with `no-card`. */
   readonly declines: number
+  /**
+   * The same in each repeat of this call, such as a nightly job's for an invoice without a card. It differs for each
+   * decline and each invoice. Send one message for each value.
+   */
+  readonly noticeId: string
 }
 
 /** A payment that waits for 3-D Secure. */
 export interface InvoiceAction extends InvoiceContext {
   /** The link for the customer, or `undefined` if the response had none. */
   readonly url: string | undefined
+  /**
+   * The same in each repeat of this call, and new when the customer asks for the link again. Send one message for each
+   * value.
+   */
+  readonly noticeId: string
 }
 
 /** Describes your table of invoices. Each function can run more than once, so make it safe to repeat. */
@@ -101,12 +111,17 @@ export interface InvoicesOptions {
   /**
    * Runs if an open invoice's card was declined, or if it has no card. It does not run for a card that a checkout's
    * customer has entered, because the page shows that decline. If it throws, it runs again, or `collect` throws.
+   *
+   * To fall back to another card, store that card here, or `null` if none is left, and collect the invoice again. So
+   * that this ends, a process leaves out the third call in a row with the same `noticeId`, if each has come within ten
+   * minutes of the last.
    * @default none; a decline raises the alert `rejected`, and `collect` throws for an invoice without a card
    */
   readonly onDeclined?: ((id: string, decline: InvoiceDecline) => unknown) | undefined
   /**
-   * Runs if a payment of `collect` waits for 3-D Secure. Send `url` to the customer, within 10 s.
-   * @default none; the payment raises the alert `action-required`, as it does if this function fails
+   * Runs if a payment of `collect` waits for 3-D Secure. Send `url` to the customer, within 10 s. If that fails,
+   * `start()`, `resume()` and `collect` run it again. It also runs once for each later value of `mayRetryAt`.
+   * @default none; the payment raises the alert `action-required`, as it does if this function keeps failing
    */
   readonly onActionRequired?: ((id: string, action: InvoiceAction) => unknown) | undefined
   /**

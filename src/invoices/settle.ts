@@ -18,11 +18,12 @@ import type {
 } from '../core/model/entry/entry.ts'
 import { getHandlerState } from '../core/model/entry/handler-state.ts'
 import { CHARGE_SEND_BEFORE_MS } from '../core/model/operation/builtin-writes.ts'
+import { describeDecline } from './decline.ts'
 import { isOpenFor, isPaidBy, loadRow, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
 import { decideNextStep, mayBeDecline } from './next-step.ts'
 import type { NextStep } from './next-step.ts'
-import { createCall, describeDecline, setNotes } from './steps.ts'
+import { createCall, setNotes } from './steps.ts'
 
 type UnpaidEntry = RejectedEntry | CanceledEntry
 
@@ -155,7 +156,7 @@ async function reportDecline(
 ): Promise<void> {
   const { onDeclined } = collector.table
   if (onDeclined) {
-    const decline = describeDecline(collector, declined, revisions)
+    const decline = describeDecline(collector, entry.operationId, declined, revisions)
     await blame(collector, entry, 'onDeclined', () => onDeclined(entry.operationId, decline))
     await setNotes(collector, entry, { unseen: undefined })
   } else if (entry.state === 'rejected') await raiseRejected(collector, entry)

@@ -88,7 +88,7 @@ test.for(
   for (const card of ['declined', 'good', 'good'] as const) await payInPage(card)
   await runJob()
 
-  expect(emailCustomer).toHaveBeenCalledExactlyOnceWith(ID, { code, link: LINK })
+  expect(emailCustomer).toHaveBeenCalledExactlyOnceWith(ID, { code, link: LINK, noticeId: expect.any(String) })
   await expectPaidOnce()
 })
 

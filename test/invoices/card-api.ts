@@ -10,7 +10,7 @@ export interface Payment {
   readonly amount: number
   readonly currency: string
   readonly account: string | null
-  status: 'paid' | 'declined' | 'requires_action'
+  status: 'paid' | 'declined' | 'requires_action' | 'processing'
   readonly code?: string | undefined
 }
 
@@ -32,6 +32,7 @@ export function describeApi(more: Partial<ApiDialectOptions> = {}, path = '/paym
         read({ json: { status, id, amount, currency, code } }) {
           if (status === 'paid') return { status: 'succeeded', id, amount, currency }
           if (status === 'requires_action') return { status: 'requires-action', id, url: `https://bank.test/${id}` }
+          if (status === 'processing') return { status: 'processing', id }
           if (status === 'invalid') return { status: 'rejected', code, cause: 'shop' }
           return status === 'declined' ? { status: 'rejected', id, code } : undefined
         },

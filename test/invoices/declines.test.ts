@@ -85,9 +85,9 @@ test('counts the declines of each card', async () => {
   }
 
   expect(declines).toEqual([
-    { scope: SCOPE, code: 'insufficient_funds', declines: 1 },
-    { scope: SCOPE, code: 'insufficient_funds', declines: 2 },
-    { scope: SCOPE, code: 'stolen_card', declines: 1 },
+    { scope: SCOPE, code: 'insufficient_funds', declines: 1, noticeId: expect.any(String) },
+    { scope: SCOPE, code: 'insufficient_funds', declines: 2, noticeId: expect.any(String) },
+    { scope: SCOPE, code: 'stolen_card', declines: 1, noticeId: expect.any(String) },
   ])
 })
 

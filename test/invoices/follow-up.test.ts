@@ -160,45 +160,6 @@ test('deliverAll also sends the charge that follows a new price', async () => {
   expect(shop.calls).toEqual(['paid'])
 })
 
-test.for([
-  ['is missing', undefined],
-  ['throws', fail],
-  ['hangs', () => new Promise(() => {})],
-] as const)('3-D Secure raises action-required if onActionRequired %s', async ([, onActionRequired]) => {
-  const shop = new Shop({ table: { onActionRequired } })
-  shop.update({ paymentMethod: '3ds' })
-
-  await shop.job({})
-  await shop.work(1)
-
-  expect(await shop.listAlerts()).toEqual(['action-required requires_action'])
-})
-
-test('a job passes on a link that has not reached the customer', async () => {
-  let isDown = true
-  const shop = new Shop({ table: { onActionRequired: () => (isDown ? fail() : shop.calls.push('link')) } })
-  shop.update({ paymentMethod: '3ds' })
-  await shop.job()
-
-  isDown = false
-  await shop.job()
-
-  expect(shop.calls).toEqual(['link'])
-  expect(await shop.listAlerts()).toEqual([])
-})
-
-test('sends no link that would confirm an old price', async () => {
-  const shop = new Shop()
-  shop.update({ paymentMethod: '3ds' })
-  shop.api.onPayment = () => shop.update({ amount: 4000 })
-
-  await shop.job()
-  await shop.work(1)
-
-  expect(shop.calls).toEqual([])
-  expect(await shop.listAlerts()).toEqual(['action-required requires_action'])
-})
-
 test('only an acknowledgment ends not-owed', async () => {
   const shop = new Shop()
   shop.update({ paymentMethod: '3ds' })

@@ -35,6 +35,38 @@ export function testHistories(open: (options?: Pick<ShopOptions, 'table' | 'clie
     expect(shop.invoice).toMatchObject({ status: 'paid', paymentId: 'pay_1' })
   })
 
+  test('a link for 3-D Secure is sent again after its mail has failed', async () => {
+    let tries = 0
+    const onActionRequired = () => ((tries += 1) > 1 ? shop.calls.push('link') : Promise.reject(new Error('Busy')))
+    const shop: Shop = open({ table: { onActionRequired } })
+    shop.update({ paymentMethod: '3ds' })
+
+    await shop.job()
+    await shop.work()
+
+    await expectEnd(shop, { charged: [], calls: ['link'], alerts: [] })
+  })
+
+  test.for([
+    ['good', ['good 5000'], ['insufficient_funds', 'paid']],
+    ['bad-too', [], ['insufficient_funds', 'expired_card', 'no-card', 'no-card']],
+  ] as const)('onDeclined falls back to the card %s, and then to none', async ([second, charged, calls]) => {
+    const cards: string[] = [second]
+    const onDeclined = async (id: string, { code }: { code: string }): Promise<void> => {
+      if (shop.calls.push(code) > 20) throw new Error('The loop does not end.')
+      shop.update({ paymentMethod: cards.shift() ?? null, mayRetryAt: new Date(Date.now()) })
+      await using billing = createBillingClient(shop.options)
+      await shop.invoices.collect(billing, id, { background: true })
+    }
+    const shop: Shop = open({ table: { onDeclined } })
+    shop.update({ paymentMethod: 'bad' })
+
+    await shop.job()
+    await shop.work()
+
+    await expectEnd(shop, { charged: [...charged], calls: [...calls], alerts: [] })
+  })
+
   test.for(['a new invoice', 'a new card after a decline'])('ten jobs on two workers charge %s once', async (what) => {
     const shop = open()
     if (what !== 'a new invoice') {

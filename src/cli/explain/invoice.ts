@@ -153,7 +153,9 @@ const LINK_NOT_SENT: Advice = {
       "If the invoice was closed, or has another card or price, cancel the payment at the billing API. billonce charges an open invoice's new values once it sees that failure. Then run this",
       'acknowledge',
     ],
-    ["Otherwise, add onActionRequired to defineInvoices, or fix its error in your log. Then run the invoice's job"],
+    [
+      "Otherwise, add onActionRequired to defineInvoices, or fix its error in your log. start() and resume() keep trying it. To send the link now, run the invoice's job",
+    ],
   ],
 }
 

@@ -6,6 +6,8 @@ import type { OperationIdentity } from '../model/operation/key.ts'
 export interface InvoiceSettings {
   /** Whether the operation is an invoice's charge. Other charges go to the options `isOwed` and `onSettled`. */
   readonly isInvoice: (operation: Omit<OperationIdentity, 'subject'>) => boolean
+  /** Whether the application has `onActionRequired`. */
+  readonly sendsLinks: boolean
   /** Creates the hooks of one client. With `createTenants`, each scope has its own. */
   readonly createHooks: (getClient: () => object) => InvoiceHooks
 }
@@ -23,4 +25,6 @@ export interface InvoiceHooks extends Pick<InvoiceSettings, 'isInvoice'> {
    * @returns the entry as it is stored afterwards
    */
   onAccepted(entry: AcceptedEntry): Promise<JournalEntry>
+  /** Gets an entry for which `needsLink` holds, at each of its background look-ups. Never rejects. */
+  resendLink(entry: JournalEntry): Promise<JournalEntry>
 }
