@@ -108,7 +108,7 @@ describe('outcomes', () => {
     [
       'rejected',
       after(newEntry(), began, responded(1, 'refused')),
-      { ...base(1), status: 'rejected', rejection: rejection() },
+      { ...base(1), status: 'rejected', rejection: rejection(), isDecline: true },
     ],
     ['canceled by the caller', after(newEntry(), canceled()), { ...base(0), status: 'canceled', by: 'caller' }],
     [

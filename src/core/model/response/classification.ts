@@ -52,6 +52,8 @@ export interface Rejection {
   readonly ofOneTry?: true
   /** @internal The `read` of an `apiDialect` has blamed the shop's request or account, and not the card. */
   readonly isShopFault?: true
+  /** @internal That `read` has recognized this 404, for example as an unknown customer, so the URL is right. */
+  readonly isKnown404?: true
   /**
    * @internal The provider's ID of a payment session that the checkout has closed unpaid, but that the customer can
    * still pay. Pruning keeps it.
