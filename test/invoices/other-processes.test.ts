@@ -3,7 +3,7 @@ import { copyFileSync } from 'node:fs'
 import type * as billonce from 'billonce'
 import { recordEvidence } from 'billonce/admin'
 import { defineInvoices } from 'billonce/invoices'
-import type { Invoice } from 'billonce/invoices'
+import type { Invoice, InvoicesOptions } from 'billonce/invoices'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import { createTenants } from 'billonce/tenants'
 import { describe, expect, onTestFinished, test } from 'vitest'
@@ -242,47 +242,35 @@ describe('a restored journal', () => {
 })
 
 describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, { tags: 'full' }, () => {
-  /** A worker with that release's own check and handler, on the same file. */
-  async function openBoth() {
-    const release = await loadRelease<typeof billonce>(PREVIOUS_RELEASE, 'billonce')
+  /** A worker of that release on the same file. `table` replaces functions of its invoices. */
+  async function openBoth(table: Partial<InvoicesOptions> = {}) {
+    type Exports = typeof billonce & { defineInvoices: typeof defineInvoices }
+    const release = await loadRelease<Exports>(PREVIOUS_RELEASE, 'billonce', 'billonce/invoices')
     const { open } = openFile()('journal.sqlite')
     const shop = new Shop({ driver: 'client', journal: open() })
-    const journal = open()
-    const { invoices: _invoices, ...options } = shop.options
-    const old = release.createBillingClient({
-      ...options,
-      journal,
-      dialect: describeApi({}, '/payments', release.apiDialect),
-      isOwed: ({ amount }) => shop.invoice.status === 'open' && shop.invoice.amount === amount,
-      onSettled: {
-        charge(outcome) {
-          if (outcome.status === 'succeeded') shop.update({ status: 'paid', paymentId: outcome.receipt.id })
-        },
-      },
-    })
+    const invoices = release.defineInvoices({ ...shop.table, ...table })
+    const dialect = describeApi({}, '/payments', release.apiDialect)
+    const old = release.createBillingClient({ ...shop.options, journal: open(), dialect, invoices })
     onTestFinished(() => old.close())
-    const chargeInOld = () =>
-      old.charge(
-        { amount: 5000, currency: 'usd', paymentMethod: 'old', metadata: { invoice: ID } },
-        { operationId: ID },
-      )
-    return { shop, old, chargeInOld }
+    return { shop, old, collectInOld: () => invoices.collect(old, ID) }
   }
 
-  test('an invoice that both charge at once is charged once', async () => {
-    const { shop, old, chargeInOld } = await openBoth()
+  test.for([undefined, { source: 'import' }])('both charge an invoice with the metadata %j once', async (metadata) => {
+    const { shop, old, collectInOld } = await openBoth()
+    shop.update({ metadata })
 
-    await Promise.all([chargeInOld(), shop.job(), chargeInOld(), shop.job()])
+    await Promise.all([collectInOld(), shop.job(), collectInOld(), shop.job()])
     await Promise.all([old.resume(), shop.work()])
 
     expect(shop.api.presented).toEqual(['old'])
     expect(shop.invoice.status).toBe('paid')
+    expect(await shop.listAlerts()).toEqual([])
   })
 
-  test('a charge that it has stored keeps its card', async () => {
-    const { shop, chargeInOld } = await openBoth()
+  test('a charge that its `charge` has stored keeps its card', async () => {
+    const { shop, old } = await openBoth()
     shop.api.fault = 429
-    await chargeInOld()
+    await old.charge({ amount: 5000, currency: 'usd', paymentMethod: 'old' }, { operationId: ID })
     shop.giveCard('new')
 
     await expect(shop.job()).rejects.toMatchObject({ reason: 'earlier-revision-open' })
@@ -306,5 +294,36 @@ describe.skipIf(!hasReleases())(`beside ${PREVIOUS_RELEASE}`, { tags: 'full' }, 
     await shop.work()
 
     expect(shop.api.charged).toEqual(['new 5000'])
+  })
+
+  test('sends the link that has failed in that release', async () => {
+    const { shop, collectInOld } = await openBoth({ onActionRequired: () => Promise.reject(new Error('Busy')) })
+    shop.update({ paymentMethod: '3ds' })
+    await collectInOld()
+
+    await shop.work()
+
+    expect(shop.calls).toEqual(['confirm https://bank.test/pay_1'])
+  })
+
+  test('does not ship a reopened invoice whose onPaid has failed in that release', async () => {
+    const { shop, collectInOld } = await openBoth({ onPaid: () => Promise.reject(new Error('Sold out')) })
+    await collectInOld()
+
+    shop.update({ status: 'open', paymentId: null })
+    await shop.work()
+
+    expect(shop.calls).toEqual([])
+    expect(await shop.listAlerts()).toEqual(['not-owed pay_1'])
+  })
+
+  test('that release ships an invoice that `charge` has stored here', async () => {
+    const { shop, old } = await openBoth()
+    await shop.charge('3ds')
+
+    shop.api.payments[0]!.status = 'paid'
+    await old.resume()
+
+    expect(shop.calls).toEqual(['paid'])
   })
 })

@@ -59,3 +59,13 @@ test.for([
   expect(shop.calls).toEqual(['paid'])
   expect(await shop.listAlerts()).toEqual([])
 })
+
+test.for(['text', 'uuid', 'integer'])('a charge for no invoice throws if the column id is %s', async (type) => {
+  await pool.query(`DROP TABLE IF EXISTS invoices; CREATE TABLE invoices (id ${type})`)
+  const load = async (id: string) => (await pool.query('SELECT * FROM invoices WHERE id = $1', [id])).rows[0]
+  const shop = openShop({ driver: 'client', table: { load } })
+
+  await expect(shop.charge('own', { operationId: 'top-up-1' })).rejects.toThrow('isInvoice')
+
+  expect(shop.api.requests).toBe(0)
+})

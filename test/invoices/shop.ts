@@ -42,6 +42,7 @@ export class Shop {
   /** The application's callbacks that have run, such as `paid` or `declined no-card`. */
   readonly calls: string[] = []
   readonly logs: string[] = []
+  readonly table: InvoicesOptions
   readonly invoices: Invoices
   readonly driver: Driver
   options: BillingClientOptions & { readonly journal: JournalStore }
@@ -50,7 +51,7 @@ export class Shop {
 
   constructor({ driver = 'start', journal = memoryJournal(), table, client }: ShopOptions = {}) {
     this.driver = driver
-    this.invoices = defineInvoices({
+    this.table = {
       load: () => ({ ...this.invoice }),
       markPaid: (_id, { paymentId, amount }) => {
         if (this.invoice.status === 'open' && this.invoice.amount === amount) this.update({ status: 'paid', paymentId })
@@ -59,7 +60,8 @@ export class Shop {
       onDeclined: (_id, { code }) => this.calls.push(`declined ${code}`),
       onActionRequired: (_id, { url }) => this.calls.push(`confirm ${url}`),
       ...table,
-    })
+    }
+    this.invoices = defineInvoices(this.table)
     this.options = {
       baseUrl: 'https://billing.test',
       scope: SCOPE,
