@@ -265,7 +265,7 @@ export const INVOICE_ROWS = defineRows(
       steps: [
         {
           alert: 'action-required',
-          choose: /add onActionRequired .* Then run the invoice's job/,
+          choose: /add onActionRequired .* run the invoice's job/,
           before(app) {
             app.deploy({ onActionRequired: () => (app.api.payments[0]!.status = 'paid') })
             return app.runJob()
