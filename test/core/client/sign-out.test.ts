@@ -2,11 +2,11 @@
 import { memoryJournal, standard, tokenCredentials } from 'billonce'
 import type { BillingClient, BillingClientOptions } from 'billonce'
 import { meter } from 'billonce/meter'
-import { loseRequest, stall, status } from 'billonce/testing'
+import { delay, loseRequest, loseResponse, stall, status } from 'billonce/testing'
 import type { Fault } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { advanceTime, coffee, listAllEntries, SCOPE, settled, setUp, virtualTime } from '../../support/world.ts'
-import { interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
+import { expectIdenticalRequests, interceptJournal, slowJournal } from '../delivery/fault-injection.ts'
 
 virtualTime()
 beforeEach(() => {
@@ -284,6 +284,254 @@ describe('a write that waits for its backoff', () => {
     await signOut(billing)
 
     expect(listSent()).toEqual([])
+  })
+})
+
+describe('a write that another tab or the service worker has leased', () => {
+  /** The other client retries after 7.2 seconds, which is long after the sign-out. */
+  async function openBoth(faults: Fault[], client: Partial<BillingClientOptions> = {}) {
+    const tablet = openTablet(faults, { retry: { baseDelayMs: 8000 }, ...client })
+    Math.random = () => 0.9
+    // Only a client that was used sends anything when it closes.
+    await settled(tablet.billing.resume())
+
+    const other = tablet.anotherClient()
+    const pay = (operationId = 'order-1') => other.charge(coffee, { operationId })
+    const listSent = () => tablet.ledger.requests.filter(({ method }) => method === 'POST')
+    const printOffline = async (jobs: number) => {
+      const earlier = tablet.anotherClient()
+      Object.assign(navigator, { onLine: false })
+      await settled(print(earlier, jobs))
+      await signOut(earlier)
+      Object.assign(navigator, { onLine: true })
+    }
+    return { ...tablet, other, pay, listSent, printOffline }
+  }
+
+  test("is billed at once during the backoff of the worker's pass", async () => {
+    const { billing, fakeApi, ledger, other, printOffline } = await openBoth([loseRequest()])
+    await printOffline(1)
+    const passing = other.resume()
+    // A pass keeps the lease only after its second attempt.
+    await advanceTime(8000)
+    fakeApi.faults.clear()
+
+    expect(await signOut(billing)).toBeLessThan(500)
+
+    expect(ledger.effects).toHaveLength(1)
+    expect(await settled(passing)).toMatchObject({ succeeded: 1, waiting: 0 })
+  })
+
+  test("is billed at once during a call's backoff, and that call gets the receipt", async () => {
+    const { billing, fakeApi, ledger, listSent, pay } = await openBoth([status(500, { attempt: 1 })])
+    const paying = pay()
+    await advanceTime(500)
+
+    expect(await signOut(billing)).toBeLessThan(500)
+
+    expect(ledger.effects).toHaveLength(1)
+    expect(await settled(paying)).toMatchObject({ status: 'succeeded' })
+    expect(listSent()).toHaveLength(2)
+    expectIdenticalRequests(fakeApi)
+  })
+
+  test('is billed although background delivery has just found it leased', async () => {
+    for (let startedMsAgo = 0; startedMsAgo <= 100; startedMsAgo += 10) {
+      const { billing, ledger, pay } = await openBoth([status(500, { attempt: 1 })])
+      void pay()
+      await advanceTime(500)
+      billing.start()
+      await advanceTime(startedMsAgo)
+
+      await signOut(billing)
+
+      expect(ledger.effects, `after ${startedMsAgo} ms`).toHaveLength(1)
+    }
+  })
+
+  test.each([
+    ['works', []],
+    ['fails', [status(500, { attempt: 2 })]],
+  ])(
+    'has one sender at a time if the other client wakes up just then, and its retry %s',
+    { tags: 'full' },
+    async (_, faults) => {
+      for (let signOutAtMs = 7150; signOutAtMs <= 7400; signOutAtMs += 10) {
+        const { billing, ledger, listSent, pay } = await openBoth([status(500, { attempt: 1 }), ...faults])
+        const paying = pay()
+        await advanceTime(signOutAtMs)
+
+        await signOut(billing)
+        await settled(paying)
+
+        expect(ledger.effects, `at ${signOutAtMs} ms`).toHaveLength(1)
+        expect(listSent(), `at ${signOutAtMs} ms`).toHaveLength(2 + faults.length)
+      }
+    },
+  )
+
+  test('gets only one more attempt if the server keeps failing', async () => {
+    const { billing, listSent, pay } = await openBoth([status(500)])
+    void pay()
+    await advanceTime(500)
+
+    expect(await signOut(billing)).toBeLessThan(500)
+
+    expect(listSent()).toHaveLength(2)
+  })
+
+  test('is billed with fifty others', async () => {
+    const { billing, fakeApi, ledger, listSent, pay } = await openBoth([status(502)])
+    for (let order = 0; order < 50; order += 1) void pay(`order-${order}`)
+    await advanceTime(500)
+    fakeApi.faults.clear()
+
+    await signOut(billing)
+
+    expect(ledger.effects).toHaveLength(50)
+    expect(listSent()).toHaveLength(100)
+  })
+
+  test.each([
+    ['is running', 500],
+    ['arrives during the sign-out', 25],
+  ])('is not sent if a Retry-After %s', async (_, signOutAtMs) => {
+    const { billing, listSent, pay } = await openBoth([status(429, { headers: { 'retry-after': '10' } })])
+    void pay()
+    await advanceTime(signOutAtMs)
+
+    expect(await signOut(billing)).toBeLessThan(300)
+
+    expect(listSent()).toHaveLength(1)
+  })
+
+  test('is not sent again while its request is in flight, and the sign-out waits for the result', async () => {
+    const { billing, ledger, listSent, pay } = await openBoth([delay(1000)])
+    void pay()
+    await advanceTime(100)
+
+    expect(await signOut(billing)).toBeLessThan(1200)
+
+    expect(ledger.effects).toHaveLength(1)
+    expect(listSent()).toHaveLength(1)
+  })
+
+  test.each([
+    ['gets a 500', status(500, { attempt: 1 })],
+    ['loses its response', loseResponse({ attempt: 1 })],
+  ])('is billed once if the request in flight %s', async (_, fault) => {
+    const { anotherClient, billing, ledger, listSent, pay } = await openBoth([fault])
+    void pay()
+    await advanceTime(50)
+
+    expect(await signOut(billing)).toBeLessThan(500)
+
+    expect(await settled(listAllEntries(anotherClient()))).toMatchObject([{ state: 'succeeded' }])
+    expect(ledger.effects).toHaveLength(1)
+    expect(listSent()).toHaveLength(2)
+  })
+
+  test('is billed after the request in flight has failed, although a resume() is waiting for its lease', async () => {
+    const { anotherClient, billing, fakeApi, ledger } = await openBoth([status(500, { attempt: 1 })])
+    const connected = new Promise((resolve) => setTimeout(resolve, 1100))
+    const slowTab = anotherClient({
+      fetch: (input, init) => connected.then(() => fakeApi.fetch(input, init)),
+    })
+    void slowTab.charge(coffee, { operationId: 'order-1' })
+    await advanceTime(100)
+    void billing.resume()
+    await advanceTime(500)
+
+    await signOut(billing)
+
+    expect(ledger.effects).toHaveLength(1)
+  })
+
+  test('holds up no other write while it hangs, and the sign-out only for three seconds', async () => {
+    const isCharge = ({ body }: { body: string }) => body.includes('pm_card')
+    const hang = stall({ afterEffect: false, when: isCharge })
+    const { billing, ledger, listSent, pay, printOffline } = await openBoth([hang])
+    for (let order = 0; order < 10; order += 1) void pay(`order-${order}`)
+    await advanceTime(100)
+    await printOffline(5)
+
+    expect(await signOut(billing)).toBe(3000)
+
+    expect(ledger.effects).toHaveLength(5)
+    expect(listSent()).toHaveLength(15)
+  })
+
+  test('does not delay a sign-out in airplane mode', async () => {
+    const { billing, pay } = await openBoth([stall()])
+    void pay()
+    await advanceTime(100)
+    Object.assign(navigator, { onLine: false })
+
+    expect(await signOut(billing)).toBeLessThan(100)
+  })
+
+  test('is neither sent nor waited for if it has no key', async () => {
+    const { billing, ledger, listSent, other } = await openBoth([stall()], {
+      dialect: standard({ withoutKey: ['usage'] }),
+    })
+    void other.recordUsage({ meter: 'scans', quantity: 1 }, { operationId: 'scan-1' })
+    await advanceTime(100)
+
+    expect(await signOut(billing)).toBeLessThan(100)
+
+    await advanceTime(600_000)
+    expect(ledger.effects).toHaveLength(1)
+    expect(listSent()).toHaveLength(1)
+  })
+
+  test('does not count as a passed test of the network', async () => {
+    const { billing, listSent, pay, printOffline } = await openBoth([stall({ afterEffect: false })])
+    void pay()
+    await advanceTime(100)
+    await printOffline(5)
+
+    await signOut(billing)
+
+    expect(listSent(), "the other client's request, and one test").toHaveLength(2)
+  })
+
+  test.each([
+    ['is billed after its 500', status(500, { request: 1 }), 5, 6],
+    ['is no test of the network', stall({ afterEffect: false }), 0, 2],
+  ])('%s if the other client takes it during the sign-out', async (_, fault, effects, requests) => {
+    let beforeCredentials: (() => Promise<void>) | undefined
+    const credentials = async () => {
+      await beforeCredentials?.()
+      return { scope: SCOPE, headers: {} }
+    }
+    const { billing, ledger, listSent, other, printOffline } = await openBoth([fault], { credentials })
+    await printOffline(5)
+    const [first] = await settled(listAllEntries(billing))
+    beforeCredentials = async () => {
+      beforeCredentials = undefined
+      void other.recordUsage({ meter: 'pages', quantity: 3 }, { operationId: first!.operationId })
+      await new Promise((resolve) => setTimeout(resolve, 100))
+    }
+
+    await signOut(billing)
+
+    expect(ledger.effects).toHaveLength(effects)
+    expect(listSent()).toHaveLength(requests)
+  })
+
+  test.each([
+    ['in flight', stall()],
+    ['in its backoff', status(500)],
+  ])("is left to the page by a service worker's close() while it is %s", async (_, fault) => {
+    const { anotherClient, billing, listSent, pay } = await openBoth([fault])
+    void pay()
+    await advanceTime(500)
+    vi.stubGlobal('ServiceWorkerGlobalScope', class {})
+
+    expect(await signOut(billing)).toBeLessThan(100)
+
+    await settled(anotherClient().resume({ deadlineMs: 1000 }))
+    expect(listSent(), 'the page still has its lease').toHaveLength(1)
   })
 })
 
