@@ -28,6 +28,7 @@ type SendResult = 'passed' | 'failed' | 'leased'
  *
  * Writes that another tab or the service worker has in flight come last, so that a slow one holds up no other. If such
  * a request fails, this client resends the write, because the other client's next retry may come after the sign-out.
+ * It also resends a write whose request it had in flight itself.
  *
  * @throws {JournalUnavailableError} the journal could not be listed
  */
@@ -38,8 +39,8 @@ export async function flushWaiting(
 ): Promise<void> {
   const { clock } = journal
   const seenKeys = new Set<string>()
-  /** The writes that another client was sending when their turn came. */
-  const leased: JournalEntry[] = []
+  /** The writes that had a request in flight when their turn came. */
+  const inFlight: JournalEntry[] = []
   /** Set while a write that is not in doubt tests the network and the server. The others wait for its result. */
   let test: Promise<void> | undefined
   let hasPassed = false
@@ -68,14 +69,16 @@ export async function flushWaiting(
     const result = await delivery.join({ attempts: 1, deadlineAtMs, by: 'background' })
 
     const { entry: after, hasSent, isLeased, lacksCredentials } = result
-    const attempt = hasSent ? after.attempts.at(-1) : undefined
+    // The delivery counts a request that this client had in flight as no attempt of the flush.
+    const wasInFlight = !hasSent && entry.claim?.owner === journal.owner && entry.attempts.at(-1)?.result === undefined
+    const attempt = hasSent || wasInFlight ? after.attempts.at(-1) : undefined
     isStopped ||= isLimitResponse(attempt) || lacksCredentials === true || !billingApi.connectivity.isOnline()
 
     // A token often expires while the device is offline. The next attempt lets `credentials` refresh it.
     if (mayRefresh && attempt?.why === 'unauthorized' && after.keyed) return await send(after, false)
     if (isSettledByResponse(after)) return 'passed'
 
-    if (isLeased) leased.push(after)
+    if (isLeased || (wasInFlight && after.claim === null)) inFlight.push(after)
     return isLeased || after.claim !== null ? 'leased' : 'failed'
   }
 
@@ -99,7 +102,7 @@ export async function flushWaiting(
     const entry = await journal.change(listed, (latest, nowMs) => releaseIfInBackoff(latest, journal.owner, nowMs))
     if (!canRetry(entry, clock.nowMs())) return
 
-    if (await journal.isHeldByOther(entry)) leased.push(entry)
+    if (await journal.isHeldByOther(entry)) inFlight.push(entry)
     else await (isRetriedAnyway(entry) ? send(entry) : sendAfterTest(entry))
   }
 
@@ -117,11 +120,11 @@ export async function flushWaiting(
   const inBackoff = list((entry) => canRetry(entry, clock.nowMs()))
   await forEachConcurrent(inBackoff, throttle.maxConcurrency, (entry) => retry(entry).catch(() => {}))
 
-  while (leased.length > 0 && !isStopped && billingApi.connectivity.isOnline()) {
+  while (inFlight.length > 0 && !isStopped && billingApi.connectivity.isOnline()) {
     await clock.sleep(POLL_MS, journal.closing)
     if (journal.closing.aborted) return
 
-    await forEachConcurrent(leased.splice(0), throttle.maxConcurrency, (entry) =>
+    await forEachConcurrent(inFlight.splice(0), throttle.maxConcurrency, (entry) =>
       journal
         .reread(entry)
         .then(retry)

@@ -105,6 +105,31 @@ test.each([
   expect(ledger.requests.filter(({ method }) => method === 'POST')).toHaveLength(requests)
 })
 
+test.for([
+  [1, 1],
+  [Infinity, 0],
+] as const)(
+  'resends a write once if its own request in flight fails, with %d failures',
+  async ([failures, effects]) => {
+    let requests = 0
+    const fetch: typeof globalThis.fetch = async (input, init) => {
+      if ((requests += 1) > failures) return await fakeApi.fetch(input, init)
+      await new Promise((resolve) => setTimeout(resolve, 500))
+      return new Response(null, { status: 502 })
+    }
+    const { billing, fakeApi, ledger } = openTablet([], { fetch })
+    billing.start()
+    await settled(print(billing))
+    await advanceTime(200)
+    expect(requests).toBe(1)
+
+    await signOut(billing)
+
+    expect(ledger.effects).toHaveLength(effects)
+    expect(requests).toBe(2)
+  },
+)
+
 test('returns after three seconds on dead Wi-Fi, and puts only one write in doubt', async () => {
   const { anotherClient, billing } = openTablet([stall({ afterEffect: false })])
   await settled(print(billing, 5))
