@@ -7,7 +7,14 @@ export { applyResponse } from './delivery/attempt-response.ts'
 export { wasAskedToWait } from './delivery/failure-kinds.ts'
 export { findEntry, buildOutcome, isRevisionRef, readOperationOutcome } from './delivery/find-outcome.ts'
 export type { OperationRef } from './delivery/find-outcome.ts'
-export { runReconcile, applyEvidence, describeRefusal, getEvidenceRules, recordLookUp } from './delivery/evidence.ts'
+export {
+  runReconcile,
+  applyEvidence,
+  describeRefusal,
+  getEvidenceRules,
+  mayWaitForCustomer,
+  recordLookUp,
+} from './delivery/evidence.ts'
 export type { WriteContext } from './delivery/context.ts'
 export type { ReconcileProgress, ReconcileSummary } from './delivery/evidence.ts'
 export type { InvoiceHooks, InvoiceSettings } from './delivery/invoice-hooks.ts'

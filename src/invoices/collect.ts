@@ -137,7 +137,7 @@ async function takeStep(
 
     case 'continue': {
       assertCollectible(step.entry, invoice)
-      const renewed = await waitForJournal(client.journal, renewLinkIfAsked(collector, step.entry, invoice), budget)
+      const renewed = await renewLinkIfAsked(collector, step.entry, invoice, budget)
       const entry = await resendLink(collector, renewed)
       const outcome = await calls.continue(entry, { background, isCollected: true }, budget)
 

@@ -13,11 +13,16 @@ const MAX_CALLS_IN_A_ROW = 2
 const MAX_LOOP_GAP_MS = 10 * MINUTE_MS
 /** How long a notice is left out after that. One call of `onDeclined` may have queued several jobs. */
 const LOOP_PAUSE_MS = 10_000
+/** A failing `onDeclined` has to run again. But it may queue a job before it throws, so its calls are limited too. */
+const MAX_FAILED_CALLS_IN_A_ROW = 5
+const FAILURE_PAUSE_MS = MINUTE_MS
 
 interface RecentNotice {
-  readonly calls: number
+  calls: number
   /** In monotonic time. */
-  readonly untilMs: number
+  untilMs: number
+  /** Set if the last call that has ended has thrown. */
+  failure?: { readonly error: unknown } | undefined
 }
 
 /**
@@ -58,21 +63,27 @@ export async function notifyUnlessLooping(collector: Collector, id: string, decl
   const { noticeId } = decline
   const nowMs = collector.client.journal.clock.monotonicMs()
   const recent = getRecentNotices(collector, nowMs)
-  const { calls = 0, untilMs = 0 } = recent.get(noticeId) ?? {}
-  const callsInARow = nowMs < untilMs ? calls : 0
+  const known = recent.get(noticeId)
+  const notice: RecentNotice = known && nowMs < known.untilMs ? known : { calls: 0, untilMs: 0 }
 
-  if (callsInARow === MAX_CALLS_IN_A_ROW) {
-    recent.set(noticeId, { calls, untilMs: Math.min(untilMs, nowMs + LOOP_PAUSE_MS) })
+  const { calls, failure } = notice
+  if (calls >= (failure ? MAX_FAILED_CALLS_IN_A_ROW : MAX_CALLS_IN_A_ROW)) {
+    notice.untilMs = Math.min(notice.untilMs, nowMs + (failure ? FAILURE_PAUSE_MS : LOOP_PAUSE_MS))
+    // The notice has not been given, so the job has to run again.
+    if (failure) throw failure.error
     return
   }
 
+  notice.calls += 1
+  notice.untilMs = nowMs + MAX_LOOP_GAP_MS
   recent.delete(noticeId)
-  recent.set(noticeId, { calls: callsInARow + 1, untilMs: nowMs + MAX_LOOP_GAP_MS })
+  recent.set(noticeId, notice)
+
   try {
     await collector.table.onDeclined?.(id, decline)
+    notice.failure = undefined
   } catch (error) {
-    // The job's rerun has to give the notice.
-    recent.delete(noticeId)
+    notice.failure = { error }
     throw error
   }
 }

@@ -14,7 +14,7 @@ import { assertKnownOptions, readMs } from '../core/util/option-readers.ts'
 import { collect } from './collect.ts'
 import { isStillWanted, loadRow, matches, mayBeRecorded, parseInvoice } from './invoice.ts'
 import type { Collector } from './invoice.ts'
-import { resendLink, sendLink } from './link.ts'
+import { resendLink, resendLinks, sendLink } from './link.ts'
 import { assertClientFits, assertOptions } from './options.ts'
 import type { CollectOptions, InvoicesOptions } from './options.ts'
 import { settle } from './settle.ts'
@@ -98,6 +98,7 @@ export function defineInvoices(options: InvoicesOptions): Invoices {
         // The caller of `charge` gets the link itself.
         onAccepted: async (entry) => (entry.notes?.isCollected ? await sendLink(getCollector(), entry) : entry),
         resendLink: (entry) => resendLink(getCollector(), entry),
+        resendLinks: (entries, isOver) => resendLinks(getCollector(), entries, isOver),
       }
     },
   }

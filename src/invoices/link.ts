@@ -2,20 +2,31 @@
  * Passes the link of a payment that waits for 3-D Secure to `onActionRequired`. Until that has worked, the entry keeps
  * its `unseen` flag, which raises an alert. Jobs and background look-ups try again.
  */
-import { raceDeadline } from '../core/async.ts'
+import { forEachConcurrent, raceDeadline } from '../core/async.ts'
 import { describeCallbackError } from '../core/billing-api/credentials.ts'
 import { describeOperation, InvalidInputError } from '../core/errors.ts'
+import { mayWaitForCustomer, recordLookUp, waitForJournal } from '../core/feature-api.ts'
+import type { WaitBudget } from '../core/feature-api.ts'
 import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
 import { isWithCustomer } from '../core/model/entry/entry.ts'
 import type { AcceptedEntry, JournalEntry } from '../core/model/entry/entry.ts'
 import { readActionUrl } from '../core/model/outcome/outcome.ts'
 import { writeLog } from '../core/util/logger.ts'
+import { MINUTE_MS } from '../core/util/time.ts'
 import { CALLBACK_TIMEOUT_MS, isUpToDate, loadRow, MAX_CLOCK_LEAD_MS, parseInvoice } from './invoice.ts'
 import type { Collector, InvoiceFacts } from './invoice.ts'
+import type { InvoicesOptions } from './options.ts'
 import { setNotes } from './steps.ts'
 
 /** Long enough for `load`, `onActionRequired` and a journal write. Meanwhile, no other process sends the link. */
 const LEASE_MS = 3 * CALLBACK_TIMEOUT_MS
+/** A failure that takes this long is a timeout of the mail server or the database, and the next link would meet it too. */
+const SLOW_FAILURE_MS = 1000
+/** A job is waiting, and in an outage the status check may hang. */
+const MAX_STATUS_WAIT_MS = 5000
+
+/** Until when passes resend no link, in monotonic time. All tenants share it, as they share the mail server. */
+const pausedUntilMs = new WeakMap<InvoicesOptions, number>()
 
 /**
  * The first try, by the process that has received the link. Its lease begins with that response, which saves a write.
@@ -57,26 +68,58 @@ export async function resendLink(collector: Collector, target: JournalEntry): Pr
   }
 }
 
+/** After a slow failure, it leaves the other links to a later pass, so that this one keeps its time for the writes. */
+export async function resendLinks(
+  collector: Collector,
+  entries: readonly JournalEntry[],
+  isOver: () => boolean,
+): Promise<void> {
+  const { client, table } = collector
+  const { clock } = client.journal
+
+  await forEachConcurrent(entries, client.settings.concurrency, async (entry) => {
+    const beganAtMs = clock.monotonicMs()
+    if (isOver() || beganAtMs < (pausedUntilMs.get(table) ?? 0)) return
+
+    const { notes } = await resendLink(collector, entry)
+    const endedAtMs = clock.monotonicMs()
+    if (notes?.unseen && endedAtMs - beganAtMs >= SLOW_FAILURE_MS) pausedUntilMs.set(table, endedAtMs + MINUTE_MS)
+  })
+}
+
 /**
  * A customer who has lost the link gives the same card again. So each new value of `mayRetryAt` makes the link due once
- * more.
+ * more, unless the payment has moved on since its last status check.
+ *
+ * @returns the entry as it is stored afterwards, which may have ended
  */
 export async function renewLinkIfAsked(
-  { client: { journal }, table }: Collector,
+  { client, table }: Collector,
   target: JournalEntry,
   invoice: InvoiceFacts,
+  budget: WaitBudget,
 ): Promise<JournalEntry> {
-  const mayRetryAtMs = invoice.status === 'open' ? invoice.mayRetryAtMs : undefined
-  if (!table.onActionRequired || mayRetryAtMs === undefined || !isUpToDate(target, invoice)) return target
+  const { billingApi, journal } = client
+  const { clock } = journal
+  const mayRetryAtMs = (invoice.status === 'open' && invoice.mayRetryAtMs) || 0
+  const isAsked = (entry: JournalEntry): boolean => {
+    if (!isWithCustomer(entry) || !entry.notes?.isCollected) return false
+    const lastAtMs = entry.notes.linkAskedAtMs ?? getResponseAtMs(entry)
+    return lastAtMs < mayRetryAtMs && mayRetryAtMs <= clock.nowMs() + MAX_CLOCK_LEAD_MS
+  }
+  if (!table.onActionRequired || !isAsked(target) || !isUpToDate(target, invoice)) return target
 
-  return await journal.change(target, (entry, nowMs) => {
-    const lastAtMs = entry.notes?.linkAskedAtMs ?? getResponseAtMs(entry)
-    const isNew = lastAtMs < mayRetryAtMs && mayRetryAtMs <= nowMs + MAX_CLOCK_LEAD_MS
-    if (!isNew || !isWithCustomer(entry) || !entry.notes?.isCollected) return entry
+  const untilMs = Math.min(clock.monotonicMs() + MAX_STATUS_WAIT_MS, (clock.monotonicMs() + budget.deadlineAtMs) / 2)
+  const lookingUp = billingApi.lookUp(target).catch(() => undefined)
+  const finding = await raceDeadline(clock, lookingUp, untilMs, budget.signal)
+  if (finding && finding.found !== 'nothing' && !mayWaitForCustomer(finding))
+    return (await waitForJournal(journal, recordLookUp(client, target, finding), budget)).entry
 
+  const renewing = journal.change(target, (entry, nowMs) => {
     const request = { unseen: true, linkAskedAtMs: Math.max(nowMs, mayRetryAtMs), linkLeaseUntilMs: nowMs } as const
-    return { ...entry, notes: { ...entry.notes, ...request }, version: entry.version + 1 }
+    return isAsked(entry) ? { ...entry, notes: { ...entry.notes, ...request }, version: entry.version + 1 } : entry
   })
+  return await waitForJournal(journal, renewing, budget)
 }
 
 function isLinkDue({ table }: Collector, entry: JournalEntry): entry is AcceptedEntry {

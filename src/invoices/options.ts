@@ -114,13 +114,14 @@ export interface InvoicesOptions {
    *
    * To fall back to another card, store that card here, or `null` if none is left, and collect the invoice again. So
    * that this ends, a process leaves out the third call in a row with the same `noticeId`, if each has come within ten
-   * minutes of the last.
+   * minutes of the last. After five failures in a row, `collect` throws the last error for a minute instead.
    * @default none; a decline raises the alert `rejected`, and `collect` throws for an invoice without a card
    */
   readonly onDeclined?: ((id: string, decline: InvoiceDecline) => unknown) | undefined
   /**
    * Runs if a payment of `collect` waits for 3-D Secure. Send `url` to the customer, within 10 s. If that fails,
-   * `start()`, `resume()` and `collect` run it again. It also runs once for each later value of `mayRetryAt`.
+   * it runs again in each job, and at each status check of `start()` or `resume()`. It also runs once for each
+   * later value of `mayRetryAt`.
    * @default none; the payment raises the alert `action-required`, as it does if this function keeps failing
    */
   readonly onActionRequired?: ((id: string, action: InvoiceAction) => unknown) | undefined

@@ -2,6 +2,8 @@
 import { apiDialect } from 'billonce'
 import { acknowledgeAlert, deliverAll, findAlerts } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
+import type { Invoice } from 'billonce/invoices'
+import { createTenants } from 'billonce/tenants'
 import { expect, test } from 'vitest'
 import { MINUTE_MS } from '../../src/core/util/time.ts'
 import { advanceTime, virtualTime } from '../support/world.ts'
@@ -208,3 +210,72 @@ test.for([
 
   expect(notices).toHaveLength(links!)
 })
+
+test.for([
+  ['declined', ['declined declined']],
+  ['paid', ['paid']],
+  ['processing', []],
+] as const)('the same card gets no link for a payment that is %s since its last check', async ([status, calls]) => {
+  const { shop, notices } = openShop()
+  await shop.job()
+  await shop.work(45)
+
+  shop.api.payments[0]!.status = status
+  shop.giveCard('3ds')
+  await shop.job()
+  await shop.work(0.1)
+
+  expect(notices).toHaveLength(1)
+  expect(shop.calls).toEqual(calls)
+})
+
+test('the same card gets its link although the status check hangs', async () => {
+  const fetch: typeof globalThis.fetch = (input, init) =>
+    new Request(input, init).method === 'GET' ? new Promise(() => {}) : shop.api.fetch(input, init)
+  const { shop, notices }: ReturnType<typeof openShop> = openShop(undefined, { fetch })
+  await shop.job()
+  await advanceTime(1000)
+
+  shop.giveCard('3ds')
+  await shop.job()
+
+  expect(notices).toHaveLength(2)
+})
+
+test.for(['a client', 'tenants'])(
+  'while the mail server hangs, a short run of %s still ships every paid invoice, and later ones send the links',
+  async (runner) => {
+    const ids = Array.from({ length: 60 }, (_, index) => `inv-${index}`)
+    const rows = new Map(ids.map((id) => [id, { status: 'open', paymentId: null } as Partial<Invoice>]))
+    const [shipped, mailed] = [new Set<string>(), new Set<string>()]
+    let mail: (id: string) => unknown = fail
+    const shop: Shop = new Shop({
+      table: {
+        load: (id) => ({ ...shop.invoice, paymentMethod: '3ds', ...rows.get(id) }),
+        markPaid: (id, { paymentId }) => rows.set(id, { status: 'paid', paymentId }),
+        onPaid: (id) => shipped.add(id),
+        onActionRequired: (id) => mail(id),
+      },
+    })
+    const { scope: _scope, ...shared } = shop.options
+    const tenants = createTenants({ ...shared, credentials: ({ scope }) => ({ scope, headers: {} }) })
+    const client = shop.openClient()
+    const resume = () => shop.wait((runner === 'tenants' ? tenants : client).resume({ timeLimitMs: 20_000 }))
+    const collect = (id: string) => shop.invoices.collect(runner === 'tenants' ? tenants.client(id) : client, id)
+    await shop.wait(Promise.all(ids.map(collect)))
+
+    mail = () => new Promise(() => {})
+    for (const payment of shop.api.payments.slice(0, 20)) payment.status = 'paid'
+    const beganAtMs = Date.now()
+    await resume()
+    expect(shipped.size).toBe(20)
+    expect(Date.now() - beganAtMs, 'the run waits for one timeout').toBeLessThan(11_000)
+
+    mail = (id) => sleep(2000).then(() => mailed.add(id))
+    await advanceTime(5 * MINUTE_MS)
+    await resume()
+    await shop.wait(tenants.close())
+
+    expect(mailed.size).toBe(40)
+  },
+)

@@ -130,6 +130,30 @@ describe('an onDeclined that stores the next card or null, and collects again', 
     })
   })
 
+  test('queues five jobs a minute at most while its mail fails, and gives the notice afterwards', async () => {
+    let [isDown, jobs, mails] = [true, 0, 0]
+    const runJob = (retryMs = 5000): void =>
+      void shop.invoices.collect(shop.client, ID).catch(() => setTimeout(runJob, retryMs, 2 * retryMs))
+    const { shop }: ReturnType<typeof openShop> = openShop(() => {
+      if ((jobs += 1) < 1000) setTimeout(runJob, 100)
+      if (isDown) throw new Error('Busy')
+      mails += 1
+    })
+    shop.update({ paymentMethod: null })
+
+    runJob()
+    await advanceTime(5 * MINUTE_MS)
+    expect(jobs).toBeLessThanOrEqual(25)
+
+    isDown = false
+    await advanceTime(30 * MINUTE_MS)
+    const jobsAtEnd = jobs
+    await advanceTime(30 * MINUTE_MS)
+
+    expect(mails).toBeGreaterThan(0)
+    expect(jobs).toBe(jobsAtEnd)
+  })
+
   test('ends after a decline in the checkout, if it changes nothing', async () => {
     const { shop, notices } = openShop((): unknown => notices.length > 20 || shop.invoices.collect(shop.client, ID))
     shop.update({ paymentMethod: 'bad' })
@@ -160,7 +184,7 @@ describe('a job that is no loop', () => {
     const { shop } = openShop(() => Promise.reject(new Error('Busy')))
     shop.update({ paymentMethod: null })
 
-    for (let job = 0; job < 4; job += 1) await expect(shop.job()).rejects.toThrow('Busy')
+    for (let job = 0; job < 8; job += 1) await expect(shop.job()).rejects.toThrow('Busy')
   })
 
   test("gives its notice in each of the application's tests, which have their own journals in memory", async () => {

@@ -65,7 +65,10 @@ const INVOICE_FAULTS: Readonly<Record<string, Advice>> = {
   'invalid-invoice': {
     summary: 'Its invoice is missing, or has a value that billonce cannot use. The charge may have been paid.',
     warning: DO_NOT_CHARGE,
-    choices: [['Correct the invoice. Your log names the value. If you have deleted it, put it back as void']],
+    choices: [
+      ['Correct the invoice. Your log names the value. If you have deleted it, put it back as void'],
+      ['If this charge is for something else, pass isInvoice to defineInvoices, and handle it in onSettled.charge'],
+    ],
     notes: [ENDS_BY_ITSELF],
   },
 }

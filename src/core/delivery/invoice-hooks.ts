@@ -25,6 +25,8 @@ export interface InvoiceHooks extends Pick<InvoiceSettings, 'isInvoice'> {
    * @returns the entry as it is stored afterwards
    */
   onAccepted(entry: AcceptedEntry): Promise<JournalEntry>
-  /** Gets an entry for which `needsLink` holds, at each of its background look-ups. Never rejects. */
+  /** Gets an entry for which `needsLink` holds, at each look-up of `start()`. Never rejects. */
   resendLink(entry: JournalEntry): Promise<JournalEntry>
+  /** Like `resendLink`, for those that a pass has found. */
+  resendLinks(entries: readonly JournalEntry[], isOver: () => boolean): Promise<void>
 }
