@@ -90,7 +90,7 @@ function createLazyStream(getBytes: () => Bytes, beforeSend: () => void): Readab
  * Node's loads undici (lib/internal/bootstrap/web/exposed-window-or-worker.js in https://github.com/nodejs/node), and
  * Bun's is native code. If a later version differs, only the proof of "not sent" is lost.
  */
-function isNativeFetch(current: typeof fetch): boolean {
+export function isNativeFetch(current: typeof fetch): boolean {
   if (current !== fetchAtStart || current.name !== 'fetch') return false
   return /internal\/deps\/undici|^function fetch\(\) \{\s*\[native code]/.test(
     Function.prototype.toString.call(current),

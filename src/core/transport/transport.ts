@@ -46,6 +46,6 @@ export function maySendTwice(): boolean {
 }
 
 /** The runtime's user agent, such as `Node.js/24`. Empty in a browser, and under a DOM emulation such as jsdom. */
-function getRuntimeName(): string {
+export function getRuntimeName(): string {
   return typeof location === 'undefined' && typeof navigator !== 'undefined' ? String(navigator.userAgent) : ''
 }

@@ -33,7 +33,7 @@ test.runIf(process.platform === 'linux').for([
   const packages = [`${binary}@${node}`, `undici@${undici}`]
 
   await run('npm', ['install', '--prefix', prefix, '--no-save', '--ignore-scripts', '--no-audit', ...packages])
-  const files = ['transport', 'exchange'].map((file) => `test/core/transport/${file}.test.ts`)
+  const files = ['transport', 'exchange', 'http1'].map((file) => `test/core/transport/${file}.test.ts`)
   const args = ['node_modules/vitest/vitest.mjs', 'run', '--config', config, '--maxWorkers=1', ...files]
   const failure = await run(join(prefix, 'node_modules', binary, 'bin/node'), args, { cwd: repositoryRoot }).then(
     () => '',
