@@ -1,10 +1,13 @@
 /**
  * Polar's `POST /v1/events/ingest`, as a local copy of https://github.com/polarsource/polar responded at commit c6c3645e.
- * The messages are our own. It checks neither the token nor that a customer's ID is a UUID.
+ * Since then, Polar allows a timestamp to be five seconds ahead
+ * (https://polar.sh/docs/features/usage-based-billing/event-ingestion). The messages are our own.
+ * It checks neither the token nor that a customer's ID is a UUID.
  */
 import type { Event, FakeProvider } from './fake-provider.ts'
 
 const MAX_REQUESTS_PER_MINUTE = 500
+const MAX_LEAD_MS = 5000
 /** Polar validates each event as both of these, so one error always says that the other kind of ID is missing. */
 const VARIANTS = { EventCreateCustomer: 'customer_id', EventCreateExternalCustomer: 'external_customer_id' }
 
@@ -41,7 +44,7 @@ function toError(path: unknown[], msg: string, input: unknown): object {
 
 function listShapeErrors(event: Event, index: number, nowMs: number): object[] {
   const fields: string[][] = []
-  if (Date.parse(String(event['timestamp'])) > nowMs) fields.push(['timestamp'])
+  if (Date.parse(String(event['timestamp'])) > nowMs + MAX_LEAD_MS) fields.push(['timestamp'])
   if (String(event['name']).length > 128) fields.push(['name'])
   for (const [name, value] of Object.entries(event['metadata'] as Event))
     if (!isValidMetadata(name, value)) fields.push(['metadata', name])

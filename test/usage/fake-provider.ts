@@ -20,7 +20,7 @@ const KEY_FIELDS = {
 
 export class FakeProvider {
   readonly requests: { to: string; body: string }[] = []
-  readonly ledger: { key: unknown; quantity: number; uncheckedCustomer?: unknown }[] = []
+  readonly ledger: { key: unknown; quantity: number; atMs: number; uncheckedCustomer?: unknown }[] = []
   /** One fault per upcoming request: lose the response after counting, or return this response without counting. */
   faults: ('reply lost' | Response | undefined)[] = []
   /** The one customer that does not exist. */
@@ -52,7 +52,10 @@ export class FakeProvider {
     if (this.has(event)) return false
 
     const { value = event['quantity'] } = (event['data'] ?? event['properties'] ?? event['metadata']) as Event
-    this.ledger.push({ key: this.#keyOf(event), quantity: Number(value), uncheckedCustomer })
+    // Only Polar's tests read the time. Polar dates an event without a timestamp by its arrival.
+    const { timestamp } = event
+    const atMs = typeof timestamp === 'string' ? Date.parse(timestamp) : Date.now() - this.clockLagMs
+    this.ledger.push({ key: this.#keyOf(event), quantity: Number(value), atMs, uncheckedCustomer })
     return true
   }
 
