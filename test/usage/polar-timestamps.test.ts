@@ -225,3 +225,11 @@ describe.skipIf(!hasReleases())('beside 0.25.0, which leaves out a recent time',
     expect(await settled(findAlerts(billing))).toMatchObject([{ reason: 'rejected' }])
   })
 })
+
+test("the hint for an event that is too early names the event's time", async () => {
+  const { connect } = setUpPolar()
+
+  const outcome = await settled(connect().recordUsage({ ...usage, ...inOneYear() }, { operationId: 'job-1' }))
+
+  expect(outcome).toMatchObject({ ...TOO_EARLY, hint: expect.stringContaining('occurredAt') })
+})
