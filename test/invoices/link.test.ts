@@ -246,7 +246,7 @@ test.for(['a client', 'tenants'])(
   'while the mail server hangs, a short run of %s still ships every paid invoice, and later ones send the links',
   async (runner) => {
     const ids = Array.from({ length: 60 }, (_, index) => `inv-${index}`)
-    const rows = new Map(ids.map((id) => [id, { status: 'open', paymentId: null } as Partial<Invoice>]))
+    const rows = new Map<string, Partial<Invoice>>()
     const [shipped, mailed] = [new Set<string>(), new Set<string>()]
     let mail: (id: string) => unknown = fail
     const shop: Shop = new Shop({

@@ -7,8 +7,8 @@ import { vi } from 'vitest'
 import { checkCheckout } from '../../../../src/addons/stripe/order/checkout-input.ts'
 import { Orders } from '../../../../src/addons/stripe/order/orders.ts'
 
-/** The class `Orders` of another release, by the `checkout` of each of its `stripePayments`. */
-export const otherOrders = new WeakMap<StripePayments['checkout'], typeof Orders>()
+/** The class `Orders` of another release, for each of its `stripePayments`. */
+export const otherOrders = new WeakMap<StripePayments, typeof Orders>()
 
 /** Like `payments.checkout`, but also in the mode `subscription`. Works with an older release too. */
 export function checkoutInAnyMode(
@@ -30,7 +30,7 @@ export function checkoutInAnyMode(
 /** Makes a call that is intercepted before it reads or sends anything. */
 function findOrders(payments: StripePayments): { orders: Orders; returnUrl: string } {
   using spy = vi
-    .spyOn((otherOrders.get(payments.checkout) ?? Orders).prototype, 'checkout')
+    .spyOn((otherOrders.get(payments) ?? Orders).prototype, 'checkout')
     .mockResolvedValue({ status: 'checking' })
   void payments.checkout('unused', { stripe: { line_items: [] } })
 

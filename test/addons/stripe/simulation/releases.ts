@@ -22,9 +22,12 @@ export async function loadPayments(version: Release): Promise<CreatePayments> {
   const orders = version === PREVIOUS_RELEASE ? ['./src/addons/stripe/order/orders.ts'] : []
   const release = await loadRelease<Exports>(version, 'billonce/stripe', codec, ...orders)
   return ({ journal, ...options }) => {
-    const payments = release.stripePayments({ ...options, journal: journal && withCodec(journal, release) })
-    if (release.Orders) otherOrders.set(payments.checkout, release.Orders)
-    return { ...MISSING, ...payments }
+    const payments = {
+      ...MISSING,
+      ...release.stripePayments({ ...options, journal: journal && withCodec(journal, release) }),
+    }
+    if (release.Orders) otherOrders.set(payments, release.Orders)
+    return payments
   }
 }
 
