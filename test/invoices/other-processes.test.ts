@@ -90,6 +90,21 @@ describe('the command line', () => {
     expect(shop.api.charged).toEqual(['new 5000'])
   })
 
+  test('resume sends a failed link again, although the dialect has no look-up', { tags: 'full' }, async () => {
+    let tries = 0
+    const onActionRequired = () => (tries += 1) > 1 || Promise.reject(new Error('Busy'))
+    const read = () => ({ status: 'requires-action', id: 'pay_1', url: 'https://bank.test/' }) as const
+    const dialect = describeApi({ writes: { charge: { path: '/payments', read } } })
+    const journal = openFile()('journal.sqlite').open()
+    const shop = new Shop({ driver: 'command', journal, table: { onActionRequired }, client: { dialect } })
+    await shop.job()
+
+    await shop.work(5)
+
+    expect(tries).toBe(2)
+    expect(await shop.listAlerts()).toEqual([])
+  })
+
   test("resume with another onSettled leaves an invoice's outcome, and does not fail for it", async () => {
     const shop = openShop()
     shop.update({ paymentMethod: '3ds' })

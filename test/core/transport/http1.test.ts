@@ -362,6 +362,15 @@ test('a custom fetch keeps HTTP/2', async () => {
   expect(requests).toEqual(['POST 2.0'])
 })
 
+test('a custom fetch uses HTTP/1.1 once the global dispatcher has allowH2: false', async () => {
+  const { baseUrl, requests } = await serveHttps({ protocols: BOTH })
+  useGlobally(new undici.Agent({ allowH2: false }))
+  const { billing } = setUp({ client: { baseUrl, fetch: (url, init) => fetch(url, init) } })
+
+  expect(await billing.charge(coffee, { operationId: 'order-1' })).toMatchObject(SUCCEEDED_AT_ONCE)
+  expect(requests).toEqual(['POST 1.1'])
+})
+
 test('a wrapped global fetch keeps HTTP/2, and its lost response is unknown', async () => {
   const { baseUrl, requests } = await serveHttps({ protocols: BOTH, resets: 1 })
   using _wrapper = vi.spyOn(globalThis, 'fetch')
