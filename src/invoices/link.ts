@@ -5,7 +5,7 @@
 import { forEachConcurrent, raceDeadline } from '../core/async.ts'
 import { describeCallbackError } from '../core/billing-api/credentials.ts'
 import { describeOperation, InvalidInputError } from '../core/errors.ts'
-import { mayWaitForCustomer, recordLookUp, waitForJournal } from '../core/feature-api.ts'
+import { lookUpEntry, mayWaitForCustomer, recordLookUp, waitForJournal } from '../core/feature-api.ts'
 import type { WaitBudget } from '../core/feature-api.ts'
 import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
 import { isWithCustomer } from '../core/model/entry/entry.ts'
@@ -99,7 +99,7 @@ export async function renewLinkIfAsked(
   invoice: InvoiceFacts,
   budget: WaitBudget,
 ): Promise<JournalEntry> {
-  const { billingApi, journal } = client
+  const { journal } = client
   const { clock } = journal
   const mayRetryAtMs = (invoice.status === 'open' && invoice.mayRetryAtMs) || 0
   const isAsked = (entry: JournalEntry): boolean => {
@@ -110,7 +110,7 @@ export async function renewLinkIfAsked(
   if (!table.onActionRequired || !isAsked(target) || !isUpToDate(target, invoice)) return target
 
   const untilMs = Math.min(clock.monotonicMs() + MAX_STATUS_WAIT_MS, (clock.monotonicMs() + budget.deadlineAtMs) / 2)
-  const lookingUp = billingApi.lookUp(target).catch(() => undefined)
+  const lookingUp = lookUpEntry(client, target).catch(() => undefined)
   const finding = await raceDeadline(clock, lookingUp, untilMs, budget.signal)
   if (finding && finding.found !== 'nothing' && !mayWaitForCustomer(finding))
     return (await waitForJournal(journal, recordLookUp(client, target, finding), budget)).entry

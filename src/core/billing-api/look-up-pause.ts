@@ -1,6 +1,7 @@
-/** Pauses background look-ups after a checkout's request got a 429, because paying customers share the provider's limit. */
-import { isCheckoutTry } from '../model/entry/checkout-try.ts'
-import type { JournalEntry } from '../model/entry/entry.ts'
+/**
+ * Pauses background look-ups after a checkout's request or a search got a 429. Paying customers share the provider's limit,
+ * and so does the backlog after an outage.
+ */
 import { parseRetryAfterMs } from '../model/response/response.ts'
 import type { HttpResponse } from '../model/response/response.ts'
 import { MINUTE_MS } from '../util/time.ts'
@@ -32,9 +33,8 @@ export class LookUpPause {
     return Math.max(0, this.#untilMs - this.#clock.monotonicMs())
   }
 
-  /** Concurrent 429s share one pause. Other writes do not count, because their 429 may be one customer's quota. */
-  recordResponse(entry: JournalEntry, response: HttpResponse): void {
-    if (!isCheckoutTry(entry)) return
+  /** Concurrent 429s share one pause. */
+  recordResponse(response: HttpResponse): void {
     if (response.status !== 429) this.#nextPauseMs = MIN_PAUSE_MS
     else if (this.remainingMs === 0) {
       const pauseMs = Math.max(this.#nextPauseMs, parseRetryAfterMs(response) ?? 0)

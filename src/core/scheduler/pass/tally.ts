@@ -19,6 +19,10 @@ export class Tally {
     return this.#counts.accepted + this.#counts.unknown
   }
 
+  get succeeded(): number {
+    return this.#counts.succeeded
+  }
+
   /** The entries whose result shows that the server works. */
   get settledByResponse(): number {
     return this.#counts.succeeded + this.#counts.accepted + this.#counts.rejected
