@@ -58,7 +58,7 @@ export async function listPage(
 
 /** Reads the next rows from the narrowest index that covers the filter. */
 async function readChunk(store: IDBObjectStore, filter: ListFilter, last: Position): Promise<Chunk> {
-  const { endpoint, scope, kind, operationId, states } = filter
+  const { endpoint, scope, kind, operationId, states, createdFromMs = -Infinity } = filter
   const isUnlisted = (row: Row): boolean => !last || isAfterKey(row, last)
 
   // Get these before any `await`. If the transaction ends early, `index()` throws an error that `hasEndedEarly` cannot
@@ -73,8 +73,9 @@ async function readChunk(store: IDBObjectStore, filter: ListFilter, last: Positi
     }
 
   const prefix = endpoint === undefined ? [] : [endpoint, scope].filter((part) => part !== undefined)
+  const start = prefix.length === 2 ? [...prefix, createdFromMs] : prefix
   // Arrays sort after strings and numbers, so `[...prefix, []]` sorts just after every key with that prefix.
-  const range = IDBKeyRange.bound(last ? [...last, []] : prefix, [...prefix, []])
+  const range = IDBKeyRange.bound(last ? [...last, []] : start, [...prefix, []])
 
   // If the filter has only open states, skip the final entries, of which there may be many.
   if (prefix.length === 2 && states?.every(isOpenState)) {

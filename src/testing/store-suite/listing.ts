@@ -178,6 +178,7 @@ export const LISTING_CASES: Cases = {
     const skipInBackoff = { fromMs: 0, untilMs: 1 }
     const hints = [
       { keyPrefix },
+      { createdFromMs: contradicted.namedAtMs },
       { contradicted: true },
       { flagged: true },
       { skipInBackoff },
@@ -188,6 +189,24 @@ export const LISTING_CASES: Cases = {
         const listed = await collect((after) => list({ states: ['succeeded'], ...hint }, 10, after))
         assertEqual(listed, [contradicted], `the listing with the hint ${JSON.stringify(hint)}, which you may ignore`)
       }
+    }
+  },
+
+  'the hint createdFromMs hides no entry that was created at or after that time': async ({ open }) => {
+    const store = await open()
+    const needed = (await fill(store, 6, {})).slice(2)
+    const { endpoint, scope, namedAtMs: createdFromMs } = needed[0] as JournalEntry
+
+    const filters: readonly ListFilter[] = [
+      { scope },
+      { endpoint },
+      { endpoint, scope },
+      { endpoint, scope, states: ['pending'] },
+    ]
+    for (const filter of filters) {
+      const listed = await collect((after) => store.list({ ...filter, createdFromMs }, 3, after), 3)
+      const recent = listed.filter(({ namedAtMs }) => namedAtMs >= createdFromMs)
+      assertEqual(recent, needed, `list ${JSON.stringify(filter)} with the hint, which you may ignore`)
     }
   },
 }

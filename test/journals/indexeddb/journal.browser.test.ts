@@ -654,6 +654,19 @@ describe('listing', () => {
     expect(page.entries).toEqual([])
   })
 
+  test('reads no entries that were created before createdFromMs', async () => {
+    const journal = openJournal()
+    const entries = many(20, { state: 'succeeded' })
+    await insertAll(journal, entries)
+    const recent = entries.slice(17)
+    const read = countRows()
+
+    const page = await journal.list({ ...scopeOf(first), createdFromMs: recent[0]?.namedAtMs }, 100)
+
+    expect(page.entries).toEqual(recent)
+    expect(read.rows).toBe(3)
+  })
+
   test('lists deliverable entries without reading 2,000 final ones', { tags: 'full', timeout: 30_000 }, async () => {
     const journal = openJournal()
 
