@@ -3,6 +3,7 @@
  * thread's modules in that folder into one string and deletes their files.
  */
 import { OPEN_STATES } from '../core/model/entry/entry.ts'
+import type { SuccessFilter } from '../core/journal/store.ts'
 import { buildFlaggedConditions, PAID_STATES } from './flagged.ts'
 import type { FlaggedConditions } from './flagged.ts'
 
@@ -46,4 +47,13 @@ export function buildPrunableScopes(table: string, index: string): string {
     WHERE endpoint = place AND scope > name AND prunable_from_ms IS NOT NULL`
   return `WITH RECURSIVE scopes(place, name) AS (SELECT ?, ''
     UNION ALL SELECT place, (${next}) FROM scopes WHERE name IS NOT NULL)`
+}
+
+/**
+ * Builds the last conditions and the order of `listSuccesses`, for the index of prunable entries. The parameters are the
+ * time and the row limit. A contradicted entry is never prunable, so that index lacks it.
+ */
+export function buildNearestSuccesses(side: SuccessFilter['side']): string {
+  const [beyond, direction] = side === 'later' ? ['>=', 'ASC'] : ['<=', 'DESC']
+  return `state = 'succeeded' AND prunable_from_ms ${beyond} ? ORDER BY prunable_from_ms ${direction} LIMIT ?`
 }

@@ -77,12 +77,12 @@ export function testLargeEntries(createPlace: CreatePlace): void {
     }
   })
 
-  test('ends a page of prunable entries early too', { timeout: 120_000 }, async () => {
+  test('ends a page of prunable entries or of successes early too', { timeout: 120_000 }, async () => {
     const [store] = await openTwice(createPlace)
     const keys = Array.from({ length: 14 }, (_, index) => `key-${index + 10}`)
     for (const key of keys)
       await store.insert(sampleEntry({ key, operationId: key, state: 'succeeded', body: 'x'.repeat(1_000_000) }), [])
-    const { endpoint, scope } = sampleEntry()
+    const { endpoint, scope, kind } = sampleEntry()
     const due = { bodiesAtMs: 1_800_000_000_000, entriesAtMs: {} }
 
     // Without `listPrunable`, `prune` reads an ordinary listing.
@@ -94,6 +94,9 @@ export function testLargeEntries(createPlace: CreatePlace): void {
     expect(first.entries).toHaveLength(12)
     expect([...first.entries, ...second.entries].map(({ key }) => key)).toEqual(keys)
     expect(second.next).toBeUndefined()
+
+    if (!store.listSuccesses) return
+    expect(await store.listSuccesses({ endpoint, scope, kind, atMs: 0, side: 'later' }, 256)).toHaveLength(12)
   })
 }
 

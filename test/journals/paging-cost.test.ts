@@ -147,6 +147,17 @@ describe.each(Object.entries(JOURNALS))('%s', (_, open) => {
     }
   })
 
+  test.each(['earlier', 'later'] as const)('visits only the successes that it returns on the %s side', async (side) => {
+    const { journal, counter, measure } = place
+    const filter = { ...large, kind: 'charge', atMs: side === 'later' ? 0 : Date.now(), side }
+    counter.visits = 0
+
+    const successes = await measure(async () => await journal.listSuccesses?.(filter, 5))
+
+    expect(successes).toHaveLength(5)
+    expect(counter.visits).toBe(5)
+  })
+
   test('lists the scopes to prune with a few rows for each', async () => {
     place.counter.visits = 0
     const scopes = await place.measure(async () => await place.journal.listPrunableScopes?.(endpoint, due))

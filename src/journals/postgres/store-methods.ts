@@ -1,7 +1,7 @@
 /** The `JournalStore` methods, shared by the pooled journal and the journal that is bound to a caller's transaction. */
 import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import type { InsertResult, JournalStore, OpenCount, Page, Prunable, Seen } from '../../core/journal/store.ts'
-import { countByState, listFiltered } from './sql/listing.ts'
+import { countByState, listFiltered, listSuccesses } from './sql/listing.ts'
 import { decodeRow, decodeRowPage, readCursor, readPruneCursor } from './sql/rows.ts'
 import { repairSequence } from './sql/schema.ts'
 import type { TableNames } from './sql/schema.ts'
@@ -42,6 +42,7 @@ type Methods = Pick<
   | 'list'
   | 'listNewest'
   | 'listUnhandled'
+  | 'listSuccesses'
   | 'countByState'
   | 'remove'
   | 'knowsSinceMs'
@@ -87,6 +88,7 @@ export function createStoreMethods(names: TableNames, sql: Statements, executor:
     listNewest: (filter, limit, after) => listFiltered(read, names, filter, { limit, after, isNewestFirst: true }),
     listUnhandled: (endpointScope, limit, after) =>
       listFiltered(read, names, { ...endpointScope, unhandled: true }, { limit, after, isNewestFirst: false }),
+    listSuccesses: (filter, limit) => listSuccesses(read, names, filter, limit),
     countByState: (filter) => countByState(read, names, filter),
     remove: async (entries) => entries.length === 0 || (await executor.remove({ entries })),
     async knowsSinceMs(kind: string): Promise<number> {

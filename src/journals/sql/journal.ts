@@ -13,6 +13,7 @@ import {
   selectPrunable,
   selectPrunableScopes,
   selectRows,
+  selectSuccesses,
 } from './reads.ts'
 import { openTables } from './schema.ts'
 import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
@@ -60,6 +61,7 @@ export function sqlJournal(driver: SqlDriver): JournalStore {
     listNewest: (filter, limit, after) => use(() => selectPage(database, buildSelection(filter), limit, after, 'DESC')),
     listUnhandled: (endpointScope, limit, after) =>
       use(() => selectPage(database, buildSelection({ ...endpointScope, unhandled: true }), limit, after)),
+    listSuccesses: (filter, limit) => use(() => selectSuccesses(database, filter, limit)),
     listPrunable: (endpointScope, due, limit, after) =>
       use(() => selectPrunable(database, endpointScope, due, limit, after)),
     listPrunableScopes: (endpoint, due) => use(() => selectPrunableScopes(database, endpoint, due)),

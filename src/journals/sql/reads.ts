@@ -7,8 +7,15 @@ import { isOpenState } from '../../core/model/entry/entry.ts'
 import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import { decodeEntry } from '../../core/journal/codec.ts'
 import { decodeRows, readFittingRows, readRowId } from '../rows.ts'
-import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
-import type { Cursor, Page, Prunable, SqlFilter, StateCounts } from '../../core/journal/store.ts'
+import {
+  buildMayAlertCondition,
+  buildNearestSuccesses,
+  buildPrunableScopes,
+  COLUMNS,
+  FLAGGED,
+  IS_OPEN,
+} from '../sqlite-columns.ts'
+import type { Cursor, Page, Prunable, SqlFilter, StateCounts, SuccessFilter } from '../../core/journal/store.ts'
 import type { Database, Row, SqlValue } from './database.ts'
 import { ADDED_INDEXES, IS_FLAGGED, PRUNE_GROUP } from './schema.ts'
 
@@ -88,6 +95,23 @@ function chooseIndex(filter: SqlFilter): string {
     return `INDEXED BY ${index} WHERE ${IS_OPEN} AND`
   }
   return scope === undefined ? 'WHERE' : 'INDEXED BY billonce_by_scope WHERE'
+}
+
+/**
+ * All entries with a body share one `PRUNE_GROUP`, so this also visits the scope's final entries of other kinds that were
+ * settled between `atMs` and the last success that it returns. If it finds fewer than `maxRows`, it visits all on that side.
+ */
+export async function selectSuccesses(
+  database: Database,
+  { endpoint, scope, kind, atMs, side }: SuccessFilter,
+  maxRows: number,
+): Promise<readonly JournalEntry[]> {
+  const sql = `SELECT ${SIZED_COLUMNS} FROM billonce_entries INDEXED BY billonce_prunable
+    WHERE endpoint = ? AND scope = ? AND ${PRUNE_GROUP} = '' AND kind = ? AND ${buildNearestSuccesses(side)}`
+  const { rows } = await readFittingRows(maxRows, (count, maxLength) =>
+    readWithIndex(database, sql, [maxLength, endpoint, scope, kind, atMs, count]),
+  )
+  return decodeRows(rows, decodeRow).entries
 }
 
 /** The sort key of the previous page's last row. */

@@ -137,6 +137,7 @@ type ReadMethod =
   | 'list'
   | 'listNewest'
   | 'listUnhandled'
+  | 'listSuccesses'
   | 'countByState'
   | 'listPrunable'
   | 'listPrunableScopes'
@@ -174,6 +175,9 @@ function createReadMethods(thread: ThreadClient): Pick<JournalStore, ReadMethod>
     async listUnhandled(endpointScope, limit, after) {
       const conditions = toConditions({ ...endpointScope, unhandled: true })
       return decodeRawPage(await thread.request('list', { conditions, limit, after: readRowId(after) }))
+    },
+    async listSuccesses({ endpoint, scope, kind, atMs, side }, limit) {
+      return decodeRawPage(await thread.request('successes', { endpoint, scope, kind, atMs, side, limit })).entries
     },
     async countByState(filter) {
       return thread.request('countByState', { conditions: toConditions(filter) })

@@ -4,6 +4,7 @@
  */
 import type { MessagePort } from 'node:worker_threads'
 import type { JournalFault } from '../../core/errors.ts'
+import type { SuccessFilter } from '../../core/journal/store.ts'
 
 /** The columns that an update writes. Endpoint, key and version identify the row. */
 export type Change = readonly [
@@ -86,6 +87,7 @@ export interface Tasks {
   count: { input: object; output: readonly { endpoint: string; scope: string; state: string; count: number }[] }
   list: { input: PageTask & { conditions: Conditions; isNewestFirst?: true }; output: RawPage }
   countByState: { input: { conditions: Conditions }; output: Record<string, number> }
+  successes: { input: SuccessFilter & { limit: number }; output: RawPage }
   prunable: { input: PrunableTask; output: RawPage }
   prunableScopes: { input: { endpoint: string }; output: readonly string[] }
   knowsSince: { input: { kind: string }; output: number }

@@ -1,7 +1,14 @@
 /** The worker's read queries. A listing or count may also write, to add a missing index: see `ensureIndex`. */
 import type { SQLInputValue } from 'node:sqlite'
 import { isOpenState } from '../../core/model/entry/entry.ts'
-import { buildMayAlertCondition, buildPrunableScopes, COLUMNS, FLAGGED, IS_OPEN } from '../sqlite-columns.ts'
+import {
+  buildMayAlertCondition,
+  buildNearestSuccesses,
+  buildPrunableScopes,
+  COLUMNS,
+  FLAGGED,
+  IS_OPEN,
+} from '../sqlite-columns.ts'
 import { MAX_PAGE_LENGTH } from '../../core/journal/store.ts'
 import { backUp } from './backup.ts'
 import type { JournalFile, SqliteRow } from './file.ts'
@@ -51,6 +58,8 @@ export function runRead(file: JournalFile, reading: PendingRead): unknown {
       return selectPage(file, reading, task)
     case 'countByState':
       return countByState(file, reading, task.conditions)
+    case 'successes':
+      return selectSuccesses(file, task)
     case 'prunable':
       return selectPrunable(file, task)
     case 'prunableScopes': {
@@ -81,6 +90,17 @@ function selectDeliverable(
   const values = [endpoint, scope, 'pending', after, endpoint, scope, 'sending', after, limit + 1]
   const page = new PageRows()
   page.read(file, `${half} UNION ALL ${half} ORDER BY id LIMIT ?`, values, limit)
+  return page.toRawPage()
+}
+
+function selectSuccesses(
+  file: JournalFile,
+  { endpoint, scope, kind, atMs, side, limit }: Tasks['successes']['input'],
+): RawPage {
+  const sql = `SELECT id, ${COLUMNS} FROM entries INDEXED BY entries_prunable
+    WHERE endpoint = ? AND scope = ? AND is_lean = 0 AND kind = ? AND ${buildNearestSuccesses(side)}`
+  const page = new PageRows()
+  page.read(file, sql, [endpoint, scope, kind, atMs, limit], limit)
   return page.toRawPage()
 }
 

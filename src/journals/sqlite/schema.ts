@@ -24,8 +24,8 @@ export const ADDED_INDEXES: Readonly<Record<AddedIndex, string>> = {
 /**
  * IDs increase in insertion order, which pagination relies on. `entries_by_name` starts with the operation ID, the most
  * selective column. `entries_open` is partial, so it does not grow with the final entries. `entries_prunable` serves
- * pruning. `forgotten` holds, for each kind, the creation time of the newest pruned entry. Times are REAL, because
- * clocks may return fractions.
+ * pruning and `listSuccesses`. `forgotten` holds, for each kind, the creation time of the newest pruned entry. Times are
+ * REAL, because clocks may return fractions.
  */
 export const SCHEMA: string = `
   CREATE TABLE journal (born_at_ms INTEGER NOT NULL) STRICT;

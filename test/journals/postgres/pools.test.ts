@@ -172,6 +172,7 @@ describe('behind a cache of reads', () => {
 
     await shop.payments.resume()
     await shop.journal.listNewest?.({ flagged: true }, 10)
+    await shop.journal.listSuccesses?.({ endpoint: 'none', scope: 'none', kind: 'charge', atMs: 0, side: 'later' }, 10)
     await shop.journal.listPrunableScopes?.('none', { bodiesAtMs: 0, entriesAtMs: {} })
     expect((await shop.payments.find('order-991'))?.status).toBe('paid')
     expect([...pool.cache.keys()]).toEqual([])

@@ -1,10 +1,11 @@
 /** Lists and counts entries by a filter. Uses an index if one fits, and otherwise scans the table in chunks. */
 import { SESSION_FIELD } from '../../../core/model/entry/checkout-try.ts'
 import { ENTRY_STATES, isOpenState } from '../../../core/model/entry/entry.ts'
+import type { JournalEntry } from '../../../core/model/entry/entry.ts'
 import { MAX_SESSION_BACKOFF_MS, BACKOFF_SHARE_OF_AGE } from '../../../core/model/decisions/session-backoff.ts'
 import type { Period } from '../../../core/model/decisions/session-backoff.ts'
 import { PAID_STATES } from '../../flagged.ts'
-import type { ListFilter, Page, SqlFilter, StateCounts } from '../../../core/journal/store.ts'
+import type { ListFilter, Page, SqlFilter, StateCounts, SuccessFilter } from '../../../core/journal/store.ts'
 import type { ResultRow } from '../connection/pool.ts'
 import { decodeRowPage, readCursor } from './rows.ts'
 import {
@@ -155,6 +156,27 @@ async function scanTable(
     if (rows.length > limit || rows.at(-1)?.['entry'] === null || typeof last !== 'string') return rows
     cursor = last
   }
+}
+
+/** Reads one range of the index of prunable entries. A contradicted entry is never prunable, so that index lacks it. */
+export async function listSuccesses(
+  runStatement: RunStatement,
+  { entries }: TableNames,
+  filter: SuccessFilter,
+  limit: number,
+): Promise<readonly JournalEntry[]> {
+  const { beyond, direction } = filter.side === 'later' ? OLDEST_FIRST : NEWEST_FIRST
+  const order = `prunable_from_ms ${direction}, id ${direction}`
+
+  // If stale statistics promise few successes, the planner reads and sorts all of them. With `state = 'succeeded'`, it
+  // would find them in `entries_settled`. `NOT IN` means the same, because only final entries are prunable. The limit is
+  // a subquery, because the planner expects an unknown limit to cut off most rows, and then prefers the index's order.
+  const nearest = `SELECT id, prunable_from_ms, ${STORED_COLUMNS.join(', ')} FROM ${entries}
+    WHERE place_id = $1 AND kind = $2 AND NOT is_lean AND prunable_from_ms ${beyond}= $3
+      AND state || '' NOT IN ('rejected', 'canceled')
+    ORDER BY ${order} LIMIT (SELECT $4::int8)`
+  const text = `SELECT ${buildPageColumns(order)} FROM (${nearest}) e ORDER BY ${order}`
+  return decodeRowPage(await runStatement(text, [toPlaceId(filter), filter.kind, filter.atMs, limit])).entries
 }
 
 /** Counts with the partial indexes if they fit the filter, and otherwise scans the table in chunks. */
