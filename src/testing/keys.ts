@@ -7,6 +7,7 @@ import type { FindFault, RecoveryPoint } from './faults.ts'
 import type { LedgerBook, OpenRequest, RequestFate } from './ledger.ts'
 import type { Responses } from './responses.ts'
 import { echo, type Params, type Route } from './routes.ts'
+import type { Rows } from './rows.ts'
 import type { FakeResponse } from './wire.ts'
 
 /** The server's record of a key. */
@@ -44,6 +45,7 @@ interface KeyRecord {
 export interface Write {
   readonly entry: OpenRequest
   readonly route: Route
+  readonly url: URL
   readonly params: Params
   readonly account: string
   readonly key: string | undefined
@@ -60,6 +62,7 @@ interface KeyRules {
 export class Keys {
   readonly #rules: KeyRules
   readonly #ledger: LedgerBook
+  readonly #rows: Rows
   readonly #responses: Responses
   /** By account and key. */
   readonly #records = new Map<string, KeyRecord>()
@@ -69,9 +72,10 @@ export class Keys {
   /** The generation of the simulated process. Each crash increments it. */
   generation = 1
 
-  constructor(rules: KeyRules, ledger: LedgerBook, responses: Responses) {
+  constructor(rules: KeyRules, ledger: LedgerBook, rows: Rows, responses: Responses) {
     this.#rules = rules
     this.#ledger = ledger
+    this.#rows = rows
     this.#responses = responses
   }
 
@@ -177,7 +181,8 @@ export class Keys {
   }
 
   /** Applies the effect and stores its response atomically, like a transaction. */
-  #execute({ entry, route, params, account, key }: Write, record: KeyRecord, fault: FindFault): RequestFate {
+  #execute(write: Write, record: KeyRecord, fault: FindFault): RequestFate {
+    const { entry, route, params, account, key } = write
     const failure = fault('saved-failure')
     record.recoveryPoint = 'effect-made'
     if (failure) {
@@ -194,10 +199,15 @@ export class Keys {
       record.response ??= json
         ? this.#responses.json(status, JSON.stringify(json))
         : this.#responses.problem(status, code, message)
+
+      // An API lists a declined payment, but no row exists for a request that it has rejected before trying the card.
+      const isDecline = route.kind === 'charge' && (status === 402 || status < 300)
+      if (isDecline) this.#rows.add(id, write, { id, ...(json ?? { status: 'declined', code }) }, { hasFailed: true })
       return 'refused'
     }
 
     const receipt = { id, ...result.receipt }
+    this.#rows.add(id, write, receipt, { hasFailed: false })
     this.#ledger.made({
       id,
       kind: route.kind,

@@ -35,6 +35,27 @@ test('handles only requests under baseUrl', { tags: 'full' }, async () => {
   expect(fakeApi.ledger.requests).toHaveLength(3)
 })
 
+test("serves a route's search and status, and leaves other paths below it to later handlers", async () => {
+  const lookUp = '/invoices/{operationId}/payments?all=1'
+  const api = createFakeApi({
+    routes: { payments: { kind: 'charge', idPrefix: 'pay_', lookUp, statusPath: '/payments/{id}' } },
+  })
+  server.resetHandlers(
+    ...handlers(api, { baseUrl: base }),
+    http.get(`${base}/payments/:id/refunds`, () => HttpResponse.json('yours')),
+    http.get(`${base}/v1/charges/:id`, () => HttpResponse.json('yours')),
+  )
+  const get = async (path: string) => await (await fetch(`${base}/${path}`)).json()
+  await post(fetch, { base, path: 'payments' })
+  await post(fetch, { base, key: 'k2' })
+
+  expect(await get('invoices/order-1/payments?all=1')).toMatchObject([{ id: 'pay_000001' }])
+  expect(await get('payments/pay_000001')).toMatchObject({ id: 'pay_000001' })
+  expect(await get('v1/charges?order=order-1')).toMatchObject([{ id: 'ch_000002' }])
+  expect(await get('payments/pay_000001/refunds')).toBe('yours')
+  expect(await get('v1/charges/ch_000002')).toBe('yours')
+})
+
 test('matches any host without a baseUrl', async () => {
   server.use(...handlers(fakeApi))
   expect((await post(fetch, { base: 'https://elsewhere.test' })).status).toBe(200)
