@@ -239,11 +239,14 @@ describe.each(
     phone.onWrite = phone.serve
     phone.onReport = failToFetch
     const tab = await phone.launch('ada', { afterDays: 35 })
-    expect(tab.labels).toEqual([STUCK])
+    // The search finds a trip that was billed.
+    expect(tab.labels).toEqual(Array(stuckRows).fill(STUCK))
+    expect(phone.booked.size).toBe(1 - stuckRows)
     phone.onReport = phone.serve
     await advanceTime(HOUR_MS)
 
-    expect(await server.select('SELECT alert FROM reports')).toMatchObject([{ alert: { reason: 'unknown' } }])
+    const reports = Array(stuckRows).fill({ alert: { reason: 'unknown' } })
+    expect(await server.select('SELECT alert FROM reports')).toMatchObject(reports)
     expect(await server.listStuck()).toHaveLength(stuckRows)
     await server.repairAll()
     await phone.expectBilledOnce(tab)
@@ -322,6 +325,64 @@ describe.each(
     await advanceTime(2 * HOUR_MS)
 
     await phone.expectBilledOnce(tab)
+  })
+})
+
+describe('the search, after a trip has outlasted its key window', { tags: 'full' }, () => {
+  // With the guide's 30 days, the last attempt is usually too old for a search to release the trip.
+  const edit = (code: string): string => code.replace('30 * 86_400_000', '86_400_000')
+  const BEFORE = { ...TRIP, km: 5 }
+  const AFTER = { ...TRIP, km: 20 }
+
+  /** Ada's second trip gets a 503, and she signs out. */
+  async function loseTrip() {
+    const phone = setUpPhone()
+    const tab = await phone.launch('ada', { edit })
+    await tab.drive('cus_1', BEFORE.km)
+    phone.onWrite = () => new Response(null, { status: 503 })
+    await tab.drive()
+    await tab.signOut()
+
+    const onWrite = vi.fn(phone.serve)
+    phone.onWrite = onWrite
+    async function returnAsAda(afterDays: number) {
+      const next = await phone.launch('ada', { afterDays, edit })
+      await next.drive('cus_1', AFTER.km)
+      await advanceTime(2 * HOUR_MS)
+      return next
+    }
+    return { phone, onWrite, returnAsAda }
+  }
+
+  test('resends it after the next trip, if it could not be reported', async () => {
+    const { phone, returnAsAda } = await loseTrip()
+    phone.onReport = failToFetch
+
+    await phone.expectBilledOnce(await returnAsAda(2), [BEFORE, TRIP, AFTER])
+    expect(phone.booked.size).toBe(3)
+  })
+
+  test.for(['before', 'after'])('does not resend a reported trip, which support books %s she returns', async (when) => {
+    const { phone, onWrite, returnAsAda } = await loseTrip()
+    await (await phone.launch('ben', { afterDays: 2, edit })).signOut()
+
+    if (when === 'before') await server.repairAll({ quantity: '11' })
+    const tab = await returnAsAda(1)
+    await server.repairAll({ quantity: '11' })
+
+    await phone.expectBilledOnce(tab, [BEFORE, { ...TRIP, km: 11 }, AFTER])
+    expect(onWrite).toHaveBeenCalledOnce()
+  })
+
+  test("finds support's row, if the report's response was lost", async () => {
+    const { phone, onWrite, returnAsAda } = await loseTrip()
+    phone.onReport = (request) => server.serve(request).then(failToFetch)
+    await (await phone.launch('ben', { afterDays: 2, edit })).signOut()
+    await server.repairAll({ quantity: '11' })
+
+    await phone.expectBilledOnce(await returnAsAda(1), [BEFORE, { ...TRIP, km: 11 }, AFTER])
+    expect(onWrite).toHaveBeenCalledOnce()
+    expect(phone.booked.size).toBe(3)
   })
 })
 

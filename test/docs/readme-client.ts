@@ -7,7 +7,7 @@ import { runBlock } from './run-block.ts'
 /** Gives the README's dialect the paths and responses of `createFakeApi`, as a reader does for their own API. */
 export function adaptToFakeApi(code: string): string {
   return code
-    .replace("'/payments'", "'/v1/charges'")
+    .replaceAll("'/payments", "'/v1/charges")
     .replace("'/usage'", "'/v1/usage'")
     .replace("'/credits'", "'/v1/credits/consume'")
     .replace("status === 'paid'", "status === 'succeeded'")

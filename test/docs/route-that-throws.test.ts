@@ -7,7 +7,12 @@ import { runBlock } from './run-block.ts'
 
 virtualTime()
 
-test("with the guide's lookUp, the card is charged once", async () => {
+const useKey = (code: string): string => code.replace(/ +lookUp: .*/, '').replace('  writes: {', 'lookUp, $&')
+
+test.for([
+  ['search', undefined],
+  ['look-up by key', useKey],
+] as const)("with the manual's %s, the card is charged once", async ([, edit]) => {
   const chargedKeys: string[] = []
   const fetch: typeof globalThis.fetch = async (input, init) => {
     const { method, headers, url } = new Request(input, init)
@@ -18,6 +23,7 @@ test("with the guide's lookUp, the card is charged once", async () => {
 
     const isFound = url === `https://shop.example/api/payments/by-key/${chargedKeys[0]}`
     const payment = { ref: 'pay_7', state: 'paid', total: 19.99, currency: 'usd' }
+    if (url.endsWith('/payments?order=order-991')) return Response.json([{ ...payment, order: 'order-991' }])
     return isFound ? Response.json(payment) : new Response(null, { status: 404 })
   }
   const shipOrder = vi.fn()
@@ -29,11 +35,11 @@ test("with the guide's lookUp, the card is charged once", async () => {
   }
 
   const paying = runBlock(
-    'docs/guides/own-api/your-own-api.md',
+    ['docs/look-ups.md', 'docs/guides/own-api/your-own-api.md'],
     ['const lookUp', 'function payOrder'],
     scope,
     "payOrder({ id: 'order-991', amount: 1999 }, 'tok_1')",
-    (code) => code.replace('  writes: {', 'lookUp, $&'),
+    edit,
   )
 
   expect(await settled(paying)).toMatchObject({ status: 'succeeded' })
