@@ -5,7 +5,7 @@ import { OPEN_STATES } from '../../core/model/entry/entry.ts'
 import { Collection } from './collection.ts'
 import { decodeRow, listRows, toKeyId } from './documents.ts'
 import type { Row } from './documents.ts'
-import { countRows, matchElements, readPage, selectMatching, selectPrunable } from './reads.ts'
+import { countRows, matchElements, readPage, readSuccesses, selectMatching, selectPrunable } from './reads.ts'
 import { assertIntact, findOperations, openCollection, readKnownSinceMs } from './schema.ts'
 import { shareRead } from './share-read.ts'
 import { insertEntry, removeEntries, replaceEntry } from './writes.ts'
@@ -59,6 +59,11 @@ export function mongoJournal(database: { collection(name: string): unknown }): J
     list: (filter, limit, after) => list(filter, limit, after),
     listNewest: (filter, limit, after) => list(filter, limit, after, -1),
     listUnhandled: ({ endpoint, scope }, limit, after) => list({ endpoint, scope, unhandled: true }, limit, after),
+    listSuccesses: (filter, limit) =>
+      use(async (open) => {
+        await open.indexSuccesses()
+        return await readSuccesses(collection, filter, limit)
+      }),
     listPrunable: (endpointScope, due, limit, after) =>
       use(() => readPage(collection, selectPrunable(endpointScope, due), limit, after)),
     async listPrunableScopes(endpoint, due) {

@@ -5,8 +5,9 @@
  */
 import { mustBe } from '../../core/errors.ts'
 import { decodeRows, readFittingRows } from '../rows.ts'
-import type { Cursor, ListFilter, Page, Prunable, SqlFilter } from '../../core/journal/store.ts'
+import type { Cursor, ListFilter, Page, Prunable, SqlFilter, SuccessFilter } from '../../core/journal/store.ts'
 import { isOpenState } from '../../core/model/entry/entry.ts'
+import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import type { Collection } from './collection.ts'
 import { decodeRow, getOpenList, nest, toListId, toPosition } from './documents.ts'
 import type { ListName, Row } from './documents.ts'
@@ -19,7 +20,7 @@ interface Selection {
   /** Leaves out the rows that meet all these conditions. */
   readonly except?: object | undefined
   /** By default, the index of the lists. */
-  readonly index?: '_id_' | 'keys'
+  readonly index?: '_id_' | 'keys' | 'settled' | 'earlier_settled'
   /** Only positions below this can match. */
   readonly before?: string
 }
@@ -124,8 +125,6 @@ async function mergeRows(
     direction,
   }: { limit: number; maxLength: number; after: Cursor | undefined; direction: 1 | -1 },
 ): Promise<Row[]> {
-  // A damaged row must not fail the query, and `$strLenBytes` throws for anything but a string.
-  const size = { $cond: [{ $eq: [{ $type: '$entry' }, 'string'] }, { $strLenBytes: '$entry' }, 0] }
   const [beyond, upTo] = direction === 1 ? ['$gt', '$lte'] : ['$lt', '$gte']
 
   let rows: Row[] = []
@@ -137,8 +136,7 @@ async function mergeRows(
       const found = await readRows<Row>(collection, selection, slot, range, [
         { $sort: { [`${slot}.position`]: direction } },
         { $limit: limit + 1 },
-        { $replaceRoot: { newRoot: `$${slot}` } },
-        { $addFields: { size, entry: { $cond: [{ $lte: [size, maxLength] }, '$entry', null] } } },
+        ...buildSizedRowStages(slot, maxLength),
       ])
 
       // A row that has just moved is found twice.
@@ -148,6 +146,47 @@ async function mergeRows(
   }
 
   return rows
+}
+
+/** No index sorts the earlier rows, but a success rarely has a later revision. */
+export async function readSuccesses(
+  collection: Collection,
+  { endpoint, scope, kind, atMs, side }: SuccessFilter,
+  maxRows: number,
+): Promise<readonly JournalEntry[]> {
+  const direction = side === 'later' ? 1 : -1
+  const row = {
+    ...toConditions({ endpoint, kind, states: ['succeeded'] }),
+    lists: toListId('with-body', scope),
+    prunableFromMs: side === 'later' ? { $gte: atMs } : { $lte: atMs },
+  }
+
+  const { rows } = await readFittingRows(maxRows, async (limit, maxLength) => {
+    const found = new Map<string, Row>()
+    for (const slot of SLOTS) {
+      const index = slot === 'newest' ? 'settled' : 'earlier_settled'
+      const stages = [
+        { $sort: { [`${slot}.prunableFromMs`]: direction } },
+        { $limit: limit },
+        ...buildSizedRowStages(slot, maxLength),
+      ]
+      for (const one of await readRows<Row>(collection, { row, index }, slot, {}, stages)) found.set(one.position, one)
+    }
+    return [...found.values()]
+      .sort((a, b) => (Number(a.prunableFromMs) - Number(b.prunableFromMs)) * direction)
+      .slice(0, limit)
+  })
+  return decodeRows(rows, decodeRow).entries
+}
+
+/** Turns documents into the rows that `readFittingRows` needs. */
+function buildSizedRowStages(slot: Slot, maxLength: number): object[] {
+  // A damaged row must not fail the query, and `$strLenBytes` throws for anything but a string.
+  const size = { $cond: [{ $eq: [{ $type: '$entry' }, 'string'] }, { $strLenBytes: '$entry' }, 0] }
+  return [
+    { $replaceRoot: { newRoot: `$${slot}` } },
+    { $addFields: { size, entry: { $cond: [{ $lte: [size, maxLength] }, '$entry', null] } } },
+  ]
 }
 
 /** Counts the selected rows by the values of these fields. */

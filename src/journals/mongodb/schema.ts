@@ -15,6 +15,14 @@ const INDEXES = [
   { name: 'newest', key: { 'newest.lists': 1, 'newest.position': 1 } },
   { name: 'earlier', key: { 'earlier.lists': 1, 'earlier.position': 1 } },
 ]
+/** Only an application with a search needs these. Building them at its start would delay every other one's first call. */
+const SUCCESS_INDEXES = [
+  { name: 'settled', key: { 'newest.lists': 1, 'newest.kind': 1, 'newest.state': 1, 'newest.prunableFromMs': 1 } },
+  {
+    name: 'earlier_settled',
+    key: { 'earlier.lists': 1, 'earlier.kind': 1, 'earlier.state': 1, 'earlier.prunableFromMs': 1 },
+  },
+]
 
 const HEADER_ID = 'header'
 
@@ -31,6 +39,8 @@ export interface OpenCollection {
   /** Tells this journal from one that has replaced it. */
   readonly bornAtMs: number
   readonly readHeader: () => Promise<Header | undefined>
+  /** Builds the indexes of `listSuccesses`, unless they exist. */
+  readonly indexSuccesses: () => Promise<void>
 }
 
 /** Checks the format, and creates what is missing. A complete journal is only read. */
@@ -42,8 +52,12 @@ export async function openCollection(collection: Collection): Promise<OpenCollec
   // Every index and query inherits the collection's collation, under which two different keys could be equal.
   if (indexes.some(({ name, collation }) => name === '_id_' && collation)) throwForeign('has a collation')
 
-  const missing = INDEXES.filter(({ name }) => !indexes.some((index) => index.name === name))
-  if (missing.length > 0) await collection.createIndexes(missing)
+  const createMissing = async (wanted: readonly { name: string; key: object }[]): Promise<void> => {
+    const missing = wanted.filter(({ name }) => !indexes.some((index) => index.name === name))
+    if (missing.length > 0) await collection.createIndexes(missing)
+    indexes.push(...missing)
+  }
+  await createMissing(INDEXES)
 
   if (!header) {
     // If another process is first, its header counts.
@@ -51,7 +65,12 @@ export async function openCollection(collection: Collection): Promise<OpenCollec
     header = await readHeader(collection)
   }
   if (header?.format !== FORMAT || !Number.isFinite(header.bornAtMs)) throwForeign('has no readable header')
-  return { collection, bornAtMs: header.bornAtMs, readHeader: shareRead(() => readHeader(collection)) }
+  return {
+    collection,
+    bornAtMs: header.bornAtMs,
+    readHeader: shareRead(() => readHeader(collection)),
+    indexSuccesses: shareRead(() => createMissing(SUCCESS_INDEXES)),
+  }
 }
 
 /** Returns the operations that match any condition. It fetches the header too, because a dropped collection looks empty. */

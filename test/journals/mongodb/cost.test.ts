@@ -115,6 +115,13 @@ test('a list of flagged cancellations does not query later payments', async () =
   expect((await profile(() => journal.listNewest(filter, LIMIT))).commands).toBe(2)
 })
 
+test.each(['earlier', 'later'] as const)('listSuccesses reads only what it returns on the %s side', async (side) => {
+  const filter = { ...place, kind: 'charge', atMs: START_MS + 1000 + EACH / 2, side }
+  const cost = await profile(() => journal.listSuccesses(filter, LIMIT))
+  expect(cost.result).toHaveLength(LIMIT)
+  expect(cost.examined).toBeLessThanOrEqual(LIMIT + 1)
+})
+
 test('countOpen reads no final entries', async () => {
   const { result, commands, examined } = await profile(() => journal.countOpen())
   expect(commands).toBe(2)

@@ -343,6 +343,19 @@ describe('listings', () => {
     expect(hints).toEqual(new Set((await collection.indexes()).filter(({ sparse }) => !sparse).map(({ name }) => name)))
   })
 
+  test('the indexes of successes are built once, and only when a search needs them', async () => {
+    const listNames = async () => (await collection.indexes()).map(({ name }) => name).sort()
+    await journal.countOpen()
+    expect(await listNames()).toEqual(['_id_', 'earlier', 'keys', 'newest'])
+
+    commands.length = 0
+    const filter = { endpoint: 'https://billing.test/', scope: 'shop', kind: 'charge', atMs: 0 }
+    for (const side of ['earlier', 'later'] as const) await journal.listSuccesses?.({ ...filter, side }, 1)
+
+    expect(await listNames()).toEqual(['_id_', 'earlier', 'earlier_settled', 'keys', 'newest', 'settled'])
+    expect(commands.filter(({ command }) => 'createIndexes' in command)).toHaveLength(1)
+  })
+
   test('an entry keeps its place in the index when it is sent', async () => {
     const readLocation = () => Promise.all(['newest.lists', 'newest.position'].map((path) => collection.distinct(path)))
     await store(sampleEntry())
