@@ -31,7 +31,8 @@ async function search(
   controls: Controls,
 ): Promise<LookUpFinding> {
   // The controls go first. Otherwise an index could catch up between the entry's search and theirs.
-  const check = await controls.check(entry)
+  // Finding a success needs none, so the search goes on if the journal cannot list them. That was emitted as an event.
+  const check = await controls.check(entry).catch(() => undefined)
 
   const requestedAtMs = journal.clock.captureTime()
   const listing = await billingApi.lookUp(entry)
@@ -40,6 +41,6 @@ async function search(
   const own = await readOwnRow(journal, entry, listing.rows)
   if (own.found === 'unclear') return own.hasFailed ? { ...listing, ...own } : own
 
-  const isProof = own.found === 'nothing' && check.kind === 'passed'
+  const isProof = own.found === 'nothing' && check?.kind === 'passed'
   return { source: 'look-up', atMs: requestedAtMs(), ...own, ...(isProof && { provenUntilMs: check.untilMs }) }
 }

@@ -10,6 +10,8 @@ import { lookUpEntry } from './look-up.ts'
 
 /** More than the searches that are in flight at once, so that one bad moment does not end a series. */
 const MAX_FAILURES_IN_ROW = 16
+/** The same, before any search has had a response. More than one, because an API may fail for a single ID. */
+const MAX_FAILED_TESTS = 3
 /** After this many empty searches for a write, passes back off. */
 const MAX_PROMPT_MISSES = 3
 const MAX_BACKOFF_MS = 4 * HOUR_MS
@@ -17,6 +19,8 @@ const MAX_BACKOFF_MS = 4 * HOUR_MS
 export class SearchSeries {
   /** The searches that have met an outage since the last response. */
   failuresInRow = 0
+  #hasResponded = false
+  #tests: Promise<unknown> = Promise.resolve()
   readonly #context: WriteContext
   readonly #controls: Controls
 
@@ -26,7 +30,7 @@ export class SearchSeries {
   }
 
   get isDown(): boolean {
-    return this.failuresInRow >= MAX_FAILURES_IN_ROW
+    return this.failuresInRow >= (this.#hasResponded ? MAX_FAILURES_IN_ROW : MAX_FAILED_TESTS)
   }
 
   /** Whether a search for this entry is no hurry. A customer may be waiting for an `accepted` one. */
@@ -41,9 +45,24 @@ export class SearchSeries {
 
     return lookingUp.then((finding) => {
       if (isSearchUnavailable(finding)) this.#countFailure()
-      else this.failuresInRow = 0
+      else {
+        this.failuresInRow = 0
+        this.#hasResponded = true
+      }
       return finding
     })
+  }
+
+  /** Like `lookUp`, but one search at a time until the API has responded. Otherwise each cron run in an outage sends a burst. */
+  lookUpUnlessDown(entry: JournalEntry): Promise<LookUpFinding> {
+    if (this.#hasResponded || !this.covers(entry)) return this.lookUp(entry)
+
+    const testing = this.#tests.then(async (): Promise<LookUpFinding | undefined> => {
+      if (this.#hasResponded) return undefined
+      return this.isDown ? { found: 'unclear' } : await this.lookUp(entry)
+    })
+    this.#tests = testing.catch(() => {})
+    return testing.then((finding) => finding ?? this.lookUp(entry))
   }
 
   /** @throws {JournalUnavailableError} the journal could not be read */

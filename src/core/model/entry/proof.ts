@@ -4,7 +4,6 @@
  */
 import { getEntryBase, getInFlightUntilMs, getWaitingSinceMs, hasAttemptInDoubt, isCertainlyNotDone } from './entry.ts'
 import type { Attempt, JournalEntry } from './entry.ts'
-import type { Period } from '../decisions/session-backoff.ts'
 import { CHARGE_SEND_BEFORE_MS } from '../operation/builtin-writes.ts'
 import type { Rejection } from '../response/classification.ts'
 import { toEvidenceRecord } from '../response/evidence.ts'
@@ -59,7 +58,10 @@ export function mayBeRolledBack(entry: JournalEntry): boolean {
 }
 
 /** The period in which the write may have taken effect. One control has to come before it, and one after it. */
-export function getDoubtPeriod(entry: JournalEntry, nowMs: number): Period {
+export function getDoubtPeriod(
+  entry: JournalEntry,
+  nowMs: number,
+): { readonly fromMs: number; readonly untilMs: number } {
   const { names, startAtMs, lengthMs } = entry.window
   const firstAtMs = entry.attempts.find((attempt) => !isCertainlyNotDone(attempt))?.beganAtMs ?? Infinity
 
@@ -128,12 +130,12 @@ export function isDecline({ status = 0 }: Attempt): boolean {
  * the write after all replays it. The previous release knows every value that is stored here.
  */
 export function clearDoubt(entry: JournalEntry, proof: Evidence & { found: 'nothing' }, nowMs: number): JournalEntry {
-  const { attempts, notes, window } = entry
+  const { attempts, notes } = entry
   const cause = 'reason' in entry ? entry.reason : null
-  const startAtMs = window.names === 'shared' ? (proof.provenUntilMs ?? 0) : null
+  const startAtMs = entry.window.names === 'shared' ? (proof.provenUntilMs ?? 0) : null
   const limitAtMs = Math.min(
     nowMs + (notes?.sendBeforeMs ?? CHARGE_SEND_BEFORE_MS),
-    (startAtMs ?? nowMs) + window.lengthMs,
+    (startAtMs ?? nowMs) + entry.window.lengthMs,
   )
 
   const base = {
@@ -147,7 +149,7 @@ export function clearDoubt(entry: JournalEntry, proof: Evidence & { found: 'noth
     // Look-ups that have found nothing say nothing about the attempts that follow.
     misses: 0,
     notes: { ...notes, awaitsProof: undefined },
-    window: { ...window, startAtMs },
+    window: { ...entry.window, startAtMs },
     sendBeforeAtMs: notes?.isCollected ? limitAtMs : entry.sendBeforeAtMs,
   }
 

@@ -69,6 +69,7 @@ export class SearchRounds {
       try {
         const isDue = nowMs >= watch.retryAtMs || (await hasSuccess(context, kind, watch.successFromMs))
         if (isDue) await this.#runRound(context, kind, watch, signal)
+        else watch.successFromMs = Math.max(watch.successFromMs, nowMs - MAX_COMMIT_MS)
       } catch {
         // The watch is unchanged, so the round is still due.
       }
