@@ -2,12 +2,14 @@
 import type { Alert, EntryAlert } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import { groupBy } from '#internal'
+import type { SearchStatus } from '../journal/search-status.ts'
 import { shortenKey } from '../output/entry-table.ts'
 import { formatNumber } from '../output/format.ts'
 import { listCommands } from './advice.ts'
 import type { Advice, Step } from './advice.ts'
 import { adviseOnAlert, ALERT_NAMES, FAILING_WEBHOOK, UNREADABLE } from './alert.ts'
 import type { Invocation } from './invocation.ts'
+import { addSearchAdvice, toSearchCase } from './search.ts'
 
 const MAX_LISTED_KEYS = 10
 
@@ -26,17 +28,28 @@ export class AlertSteps {
   }
 
   /** The most urgent comes first. Each alert about an entry must have been added. */
-  list(alerts: readonly Alert[], invocations: Readonly<Record<'journal' | 'inbox', Invocation>>): Step[] {
+  list(
+    alerts: readonly Alert[],
+    invocations: Readonly<Record<'journal' | 'inbox', Invocation>>,
+    searches: ReadonlyMap<Alert, SearchStatus>,
+  ): Step[] {
     return ALERT_NAMES.flatMap((name) => {
       const isWebhook = name === 'webhook-failing'
       const invocation = isWebhook ? invocations.inbox : invocations.journal
-      const groups = groupBy(
+      const byAdvice = groupBy(
         alerts.filter(({ reason }) => reason === name),
         (alert) => this.#byAlert.get(alert) ?? (isWebhook ? FAILING_WEBHOOK : UNREADABLE),
       )
 
-      return [...groups].map(([advice, group]) => {
-        const others = [...groups.keys()].filter((other) => other !== advice)
+      const groups = [...byAdvice].flatMap(([usual, withSameAdvice]) =>
+        Array.from(groupBy(withSameAdvice, (alert) => toSearchCase(searches.get(alert))).values(), (group) => {
+          const statuses = group.flatMap((alert) => searches.get(alert) ?? [])
+          return { advice: addSearchAdvice(usual, statuses), group }
+        }),
+      )
+
+      return groups.map(({ advice, group }) => {
+        const others = groups.filter((other) => other.group !== group).map((other) => other.advice)
         return { ...buildStep(name, group, advice, others), invocation }
       })
     })

@@ -107,6 +107,7 @@ function adviseOnCollected(entry: JournalEntry, obstacles: readonly RetryObstacl
     return {
       ...(entry.reason === 'superseded' ? STOPPED_IN_DOUBT : usual),
       notes: [AFTER_NOT_APPLIED, ...(usual.notes ?? [])],
+      owner: 'invoice',
     }
   if (isInDoubt || obstacles.includes('replaced')) return usual
 
@@ -134,6 +135,7 @@ function adviseOnCollected(entry: JournalEntry, obstacles: readonly RetryObstacl
         ],
     ],
     notes: [isDecline && hasAlert && 'To ask the customer without an alert, pass onDeclined to defineInvoices.'],
+    owner: 'invoice',
     ...(usual.bulkRetry && { bulkRetry: usual.bulkRetry }),
   }
 }

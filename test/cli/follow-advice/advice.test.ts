@@ -14,6 +14,7 @@ import { OnCall } from './on-call.ts'
 import { OWN_API_ROWS } from './own-api.ts'
 import { GRANT_ROWS, INBOX_ROWS } from './postgres.ts'
 import { SDK_ROWS } from './sdk.ts'
+import { SEARCH_ROWS } from './search.ts'
 import { REFUND_ROWS, STRIPE_ROWS } from './stripe.ts'
 
 inlineSqliteThread()
@@ -30,7 +31,16 @@ beforeEach(() => {
 })
 
 const POSTGRES_ROWS = [...GRANT_ROWS, ...INBOX_ROWS]
-const ROWS = [OWN_API_ROWS, INVOICE_ROWS, CHECKOUT_ROWS, SDK_ROWS, STRIPE_ROWS, REFUND_ROWS, POSTGRES_ROWS].flat()
+const ROWS = [
+  OWN_API_ROWS,
+  INVOICE_ROWS,
+  SEARCH_ROWS,
+  CHECKOUT_ROWS,
+  SDK_ROWS,
+  STRIPE_ROWS,
+  REFUND_ROWS,
+  POSTGRES_ROWS,
+].flat()
 
 test('every alert has a row', () => {
   const followed = ROWS.flatMap(({ steps }) => steps.map(({ alert }) => alert))
