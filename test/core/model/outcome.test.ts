@@ -215,7 +215,7 @@ describe('unwrap', () => {
     unknown: 'may have taken effect',
     accepted: 'is not complete',
     rejected: 'was rejected',
-    canceled: 'was canceled before it was sent',
+    canceled: 'was canceled before it had any effect',
     queued: 'is queued',
   }
 
