@@ -72,8 +72,11 @@ export class Transaction {
 /** Creates a new promise each time, because a shared one would retain all its waiters in memory. */
 const never = (): Promise<never> => new Promise(() => {})
 
+/** The optional methods that a journal may have. */
+export type OptionalListing = 'listSuccesses' | 'listUnhandled'
+
 /** One process's connection to the journal. */
-export function openJournal(disk: Disk, process: JournalUser): JournalStore {
+export function openJournal(disk: Disk, process: JournalUser, listings: readonly OptionalListing[] = []): JournalStore {
   const { store } = disk
   const call = <T>(name: string, action: () => Promise<T>): Promise<T> => {
     if (!process.isAlive) return never()
@@ -113,6 +116,12 @@ export function openJournal(disk: Disk, process: JournalUser): JournalStore {
     listDeliverable: (...args) => call('listDeliverable', () => store.listDeliverable(...args)),
     countOpen: () => call('countOpen', () => store.countOpen()),
     list: (...args) => call('list', () => store.list(...args)),
+    ...(listings.includes('listSuccesses') && {
+      listSuccesses: (...args) => call('listSuccesses', () => store.listSuccesses!(...args)),
+    }),
+    ...(listings.includes('listUnhandled') && {
+      listUnhandled: (...args) => call('listUnhandled', () => store.listUnhandled!(...args)),
+    }),
     remove: (entries) => call('remove', () => store.remove(entries)),
     knowsSinceMs: () => Promise.resolve(disk.bornAtMs),
     isGone: (owner) => Promise.resolve(process.isGone(owner)),

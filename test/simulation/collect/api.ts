@@ -1,78 +1,69 @@
 /** The simulated billing API and its network. It records each request and payment, and shares no code with the client. */
-import { HOUR_MS } from './plan.ts'
-import type { ApiFault } from './plan.ts'
-import type { Row } from './table.ts'
+import type { ApiFault, Step, Write } from './plan.ts'
+import { describePayment, describeRequest, isOpen, isToken, OPEN_STATUSES } from './payment.ts'
+import type { Payment, WriteRequest } from './payment.ts'
+import { SearchIndex } from './search-index.ts'
 import type { Worker } from './worker.ts'
 import type { World } from './world.ts'
 
-/** The defaults of `apiDialect` promise these two. */
-const KEY_RETENTION_MS = 24 * HOUR_MS
+/** The default of `longestRequestMs` allows this. */
 const LATE_MS = 80_000
-
-export interface ChargeRequest {
-  readonly from: Worker
-  readonly atMs: number
-  readonly key: string
-  readonly body: string
-  readonly invoice: string
-  /** A saved card, or a checkout's token, such as `good:3`. */
-  readonly card: string
-  readonly amount: number
-  /** The invoice at the moment of sending. */
-  readonly row: Row
-  readonly fault: ApiFault | undefined
-  isInTransit: boolean
-}
-
-export interface Payment {
-  readonly id: string
-  readonly request: ChargeRequest
-  readonly createdAtMs: number
-  status: 'paid' | 'declined' | 'requires_action' | 'refunded'
-  endedAtMs: number | undefined
-  /** The workers that have got its result, and when. */
-  readonly readers: { readonly worker: Worker; readonly atMs: number }[]
-}
 
 interface ApiResponse {
   readonly status: number
   readonly payment?: Payment | undefined
   readonly code?: string
+  readonly json?: object
 }
 
-export const isToken = (card: string): boolean => card.includes(':')
-
 export class CardApi {
-  readonly requests: ChargeRequest[] = []
+  readonly requests: WriteRequest[] = []
   readonly payments: Payment[] = []
   readonly cardsWithoutFunds = new Set<string>(['empty', 'stolen'])
   /** The faults of the next charge requests. */
   faults: ApiFault[] = []
-  outage: { readonly how: ApiFault; readonly untilMs: number } | undefined
+  outage: (Step & { do: 'outage'; readonly sinceMs: number }) | undefined
+  readonly index: SearchIndex
   readonly #world: World
   readonly #keys = new Map<string, Payment>()
 
   constructor(world: World) {
     this.#world = world
+    this.index = new SearchIndex(world)
+  }
+
+  /** The fault that every request meets now. */
+  get faultOfAll(): ApiFault | undefined {
+    return this.outage?.isPartial ? undefined : this.#getOutage()?.how
   }
 
   /** The `fetch` of one worker. */
   fetch(from: Worker, url: string, init: RequestInit): Promise<Response> {
     if (!from.isAlive) return new Promise(() => {})
 
-    const { line, table } = this.#world
-    const outage = this.outage && line.nowMs < this.outage.untilMs ? this.outage.how : undefined
-    if (init.method !== 'POST') return this.#carry(from, outage, init, () => this.#find(new URL(url).pathname))
+    const { line, table, writes } = this.#world
+    const headers = new Headers(init.headers)
+    const scope = headers.get('authorization') ?? ''
+    const { pathname, searchParams } = new URL(url)
+    const kind = pathname.slice(1) as Write['kind']
+
+    if (init.method !== 'POST') {
+      const query = searchParams.get('invoice')
+      return this.#carry(from, this.faultOfAll, init, () =>
+        query ? { status: 200, json: this.index.search(from, kind, scope, query) } : this.#find(pathname),
+      )
+    }
 
     const body = init.body as string
-    const { invoice, paymentMethod: card, amount } = JSON.parse(body)
-    const key = new Headers(init.headers).get('idempotency-key') ?? ''
-    const fault = outage ?? this.faults.shift()
-    const row = { ...table.get(invoice) }
-    const request = { from, atMs: line.nowMs, key, body, invoice, card, amount, row, fault, isInTransit: true }
+    const { invoice, paymentMethod: card = '', meter, quantity, amount = quantity } = JSON.parse(body)
+    const key = headers.get('idempotency-key') ?? ''
+    const fault = writes.isSale(invoice) ? this.faultOfAll : this.#takeFault(key)
+    const fields = { key, body, kind, scope, meter, invoice, card, amount }
+    const ofInvoice = table.ids.includes(invoice) && { row: table.get(invoice) }
+    const request = { ...fields, ...ofInvoice, from, atMs: line.nowMs, fault, isInTransit: true }
 
     this.requests.push(request)
-    from.note(`sends ${invoice} ${card} ${amount} (${key.slice(0, 4)})${fault ? `, ${fault}` : ''}`)
+    from.note(`sends ${describeRequest(request)}${fault ? `, ${fault}` : ''}`)
     if (fault) this.#world.count(`api ${fault}`)
     return this.#carry(from, fault, init, () => this.#charge(request), request)
   }
@@ -83,12 +74,25 @@ export class CardApi {
     return payments.find(({ status }) => status !== 'declined') ?? payments.at(-1)
   }
 
-  /** Ends a payment that waits for 3-D Secure. */
+  /** Ends a payment that waits for 3-D Secure, or a debit. */
   end(payment: Payment, status: 'paid' | 'declined'): void {
-    if (payment.status !== 'requires_action') return
+    if (!isOpen(payment)) return
 
     payment.status = status
     this.#announce(payment)
+  }
+
+  #getOutage(): CardApi['outage'] {
+    const { outage } = this
+    return outage && this.#world.line.nowMs < outage.sinceMs + outage.ms ? outage : undefined
+  }
+
+  #takeFault(key: string): ApiFault | undefined {
+    const outage = this.#getOutage()
+    if (!outage) return this.faults.shift()
+
+    const keys = new Set(this.requests.filter(({ atMs }) => atMs >= outage.sinceMs).map((one) => one.key))
+    return keys.has(key) ? outage.how : (outage.firsts?.[keys.size] ?? outage.how)
   }
 
   #carry(
@@ -107,8 +111,8 @@ export class CardApi {
         void line.after(fault === 'slow' ? 8000 : drawLatencyMs(), () => from.isAlive && !signal?.aborted && run())
       signal?.addEventListener('abort', () => fail('ABORT_ERR'))
 
-      const respond = ({ status, payment, code }: ApiResponse): void => {
-        const json = payment ? describePayment(payment) : { error: { code } }
+      const respond = ({ status, payment, code, json: listing }: ApiResponse): void => {
+        const json = listing ?? (payment && !code ? describePayment(payment) : { error: { code } })
         const headers = status === 429 ? { 'retry-after': '20' } : {}
         const hasResult = payment?.endedAtMs !== undefined
         toWorker(() => {
@@ -121,7 +125,8 @@ export class CardApi {
         request.isInTransit = false
         if (fault === 'request-lost') return
         if (fault === 'refused') return toWorker(() => fail('ECONNREFUSED'))
-        if (fault === '429' || fault === '503') return respond({ status: Number(fault), code: 'unavailable' })
+        if (fault === '429' || fault === '500' || fault === '503')
+          return respond({ status: Number(fault), code: 'unavailable' })
 
         const response = handle()
         if (fault === 'response-lost') return toWorker(() => fail('ECONNRESET'))
@@ -136,43 +141,49 @@ export class CardApi {
     return payment ? { status: 200, payment } : { status: 404, code: 'not_found' }
   }
 
-  #charge(request: ChargeRequest): ApiResponse {
+  #charge(request: WriteRequest): ApiResponse {
     const { line, plan } = this.#world
-    const { checksKeyFirst, deduplicatesBy, keepsRejections } = plan.setting
+    const { checksKeyFirst, deduplicatesBy, keepsRejections, keyRetentionMs } = plan.setting
     const [card = ''] = request.card.split(':')
     const isDeclined = this.cardsWithoutFunds.has(card)
 
     const slot = deduplicatesBy === 'key' ? request.key : request.key + request.body
     const stored = this.#keys.get(slot)
-    const known = stored && line.nowMs < stored.createdAtMs + KEY_RETENTION_MS ? stored : undefined
+    const known = stored && line.nowMs < stored.createdAtMs + keyRetentionMs ? stored : undefined
     if (known && known.request.body !== request.body) return { status: 422, code: 'idempotency_key_reused' }
 
     // An API that checks the balance before the key declines the retry of a payment that has emptied the card.
     const hidesPayment = isDeclined && !checksKeyFirst && known?.status !== 'declined'
-    if (known && !hidesPayment) return { status: known.status === 'declined' ? 402 : 200, payment: known }
+    if (known && !hidesPayment) return respondWith(known)
     if (known) this.#world.count('api declines the retry of a payment')
 
-    const unlessDeclined = card === '3ds' ? 'requires_action' : 'paid'
-    const status = isDeclined ? 'declined' : unlessDeclined
+    const status = isDeclined ? 'declined' : (OPEN_STATUSES[card] ?? 'paid')
+    const isRolledBack = request.fault === '500-after-charge'
+    if (isRolledBack && (request.kind !== 'charge' || status !== 'paid')) return { status: 500, code: 'internal' }
+
     const id = `pay_${this.payments.length + 1}`
-    const payment: Payment = { id, request, createdAtMs: line.nowMs, status, endedAtMs: undefined, readers: [] }
+    const createdAtMs = line.nowMs
+    const payment: Payment = { id, request, createdAtMs, status, isRolledBack, endedAtMs: undefined, readers: [] }
     this.payments.push(payment)
     if (!known && (keepsRejections || !isDeclined)) this.#keys.set(slot, payment)
 
     this.#announce(payment)
-    return { status: isDeclined ? 402 : 200, payment }
+    return respondWith(payment)
   }
 
   #announce(payment: Payment): void {
     const { id, request, status } = payment
-    this.#world.note(`API: ${id} (${request.key.slice(0, 4)}) is ${status}`)
+    this.#world.note(
+      `API: ${id} (${request.key.slice(0, 4)}) is ${status}${payment.isRolledBack ? ', but rolled back' : ''}`,
+    )
     this.#world.count(`${isToken(request.card) ? 'checkout' : 'saved card'} ${status}`)
 
-    if (status !== 'requires_action') payment.endedAtMs = this.#world.line.nowMs
-    if (status === 'paid') this.#world.table.receiveWebhook(payment)
+    if (!isOpen(payment)) payment.endedAtMs = this.#world.line.nowMs
+    if (status === 'paid' && 'row' in request && !payment.isRolledBack) this.#world.table.receiveWebhook(payment)
   }
 }
 
-function describePayment({ id, status, request }: Payment): object {
-  return { id, status, amount: request.amount, currency: 'usd' }
+function respondWith(payment: Payment): ApiResponse {
+  if (payment.isRolledBack) return { status: 500, payment, code: 'internal' }
+  return { status: payment.status === 'declined' ? 402 : 200, payment }
 }

@@ -3,21 +3,21 @@
  * support has seen. They read no journal entry, and share no code with `billonce/invoices`.
  */
 import type { EntryAlert } from 'billonce/admin'
-import { isToken } from './api.ts'
-import type { ChargeRequest, Payment } from './api.ts'
+import { describeRequest, isToken, JOURNAL_CALLS_MS, wasLearned } from './payment.ts'
+import type { InvoiceRequest } from './payment.ts'
 import { MINUTE_MS } from './plan.ts'
+import { findWriteViolations } from './search-invariants.ts'
 import type { Row } from './table.ts'
 import type { World } from './world.ts'
 
-/** The longest time from a `load` to its request, or from a response to its record. It covers a few journal calls. */
-const JOURNAL_CALLS_MS = 1000
 /** The time in which a lost response gets one retry, although the card was replaced. */
 const PROMPT_RETRY_MS = 2 * MINUTE_MS
 
 /** Each violation begins with the name of its invariant and a colon. */
 export function findViolations(world: World): string[] {
-  const ofRequests = world.api.requests.flatMap((request, index) => {
-    const earlier = world.api.requests.slice(0, index).filter(({ invoice }) => invoice === request.invoice)
+  const requests = world.api.requests.filter((request): request is InvoiceRequest => 'row' in request)
+  const ofRequests = requests.flatMap((request, index) => {
+    const earlier = requests.slice(0, index).filter(({ invoice }) => invoice === request.invoice)
     const checks = [checkInvoiceWasLoaded, checkBody, checkDeclinedCard, checkWasAsked]
     return checks.flatMap((check) => check(world, request, earlier) ?? [])
   })
@@ -25,17 +25,14 @@ export function findViolations(world: World): string[] {
   return [
     ...ofRequests,
     ...world.table.ids.flatMap((id) => [...checkPayments(world, id), ...checkShipping(world, id)]),
-    ...world.untold,
+    ...findWriteViolations(world),
+    ...world.brokenAtRest,
     ...world.lastAlerts.map(({ reason, detail }) => `endless-alert: its printed steps do not end ${reason} ${detail}`),
   ]
 }
 
-function describeRequest({ invoice, card, amount, key }: ChargeRequest): string {
-  return `${invoice} ${card} ${amount} (${key.slice(0, 4)})`
-}
-
 /** Whether the sender can know that the request has had no effect. */
-function wasTurnedAway({ fault }: ChargeRequest): boolean {
+function wasTurnedAway({ fault }: InvoiceRequest): boolean {
   return fault === '429' || fault === 'refused'
 }
 
@@ -43,7 +40,7 @@ function wasTurnedAway({ fault }: ChargeRequest): boolean {
  * A request is sent only for an invoice that is open, and has its price and saved card. The invoice may change at any
  * time, so it is enough that the sender has just got such a row from `load`, and has not used it for an earlier request.
  */
-function checkInvoiceWasLoaded(world: World, request: ChargeRequest, earlier: ChargeRequest[]): string | undefined {
+function checkInvoiceWasLoaded(world: World, request: InvoiceRequest, earlier: InvoiceRequest[]): string | undefined {
   const { amount, atMs, card, from, invoice, key, row } = request
   const hasPrice = (one: Row): boolean => one.status === 'open' && one.amount === amount
   const isWanted = (one: Row): boolean => hasPrice(one) && (isToken(card) || one.paymentMethod === card)
@@ -87,18 +84,21 @@ function checkInvoiceWasLoaded(world: World, request: ChargeRequest, earlier: Ch
     : `closed-sent: ${describeRequest(request)} was sent, but the invoice was ${row.status}`
 }
 
-/** Once an attempt may have worked, its key is never sent with another body. */
-function checkBody(world: World, request: ChargeRequest, earlier: ChargeRequest[]): string | undefined {
+/** Once an attempt may have worked, its key is sent with another body only if a search can show that it has not. */
+function checkBody(world: World, request: InvoiceRequest, earlier: InvoiceRequest[]): string | undefined {
   const others = earlier.filter(({ key, body }) => key === request.key && body !== request.body)
   if (others.length === 0) return undefined
 
   const doubtful = others.find((one) => !wasTurnedAway(one))
-  if (doubtful) return `second-body: ${describeRequest(request)} follows ${describeRequest(doubtful)}`
-  return world.count('key reused after attempts without effect')
+  if (!doubtful) return world.count('key reused after attempts without effect')
+
+  const hasRow = world.api.payments.some((payment) => others.some((one) => one === payment.request))
+  if (world.plan.setting.search !== 'none' && !hasRow) return world.count('key reused after a search')
+  return `second-body: ${describeRequest(request)} follows ${describeRequest(doubtful)}`
 }
 
 /** A declined card gets a new key only after the invoice has had another card, a new `mayRetryAt`, or support's retry. */
-function checkDeclinedCard(world: World, request: ChargeRequest, earlier: ChargeRequest[]): string | undefined {
+function checkDeclinedCard(world: World, request: InvoiceRequest, earlier: InvoiceRequest[]): string | undefined {
   const { atMs, card, invoice, key } = request
   if (earlier.some((one) => one.key === key && one.card === card)) return undefined
 
@@ -126,18 +126,11 @@ function checkDeclinedCard(world: World, request: ChargeRequest, earlier: Charge
   return `declined-sent: ${describeRequest(request)} was sent after the decline ${decline.id}`
 }
 
-/** Whether a worker has got the payment's result, and has had the time and a working journal to store it. */
-function wasLearned({ readers }: Payment): boolean {
-  return readers.some(({ worker, atMs }) =>
-    worker.troublesAtMs.every((troubleAtMs) => troubleAtMs < atMs || troubleAtMs > atMs + JOURNAL_CALLS_MS),
-  )
-}
-
 /**
  * A saved card is sent only after a job or support's retry, and a token only after a click. An earlier job no longer
  * counts once support has recorded "not applied", the charge has expired, or the customer has tried the checkout.
  */
-function checkWasAsked(world: World, request: ChargeRequest, earlier: ChargeRequest[]): string | undefined {
+function checkWasAsked(world: World, request: InvoiceRequest, earlier: InvoiceRequest[]): string | undefined {
   const { atMs, card, invoice } = request
   const { alerts, decisions } = world.support
 
@@ -202,7 +195,8 @@ export function findUntold(world: World, alerts: readonly EntryAlert[]): string[
 }
 
 function findHowTold(world: World, id: string, alerts: readonly EntryAlert[]): string | undefined {
-  const { api, asks, failingJobs, table } = world
+  const { api, asks, failingJobs, support, table } = world
+  if (support.handBills.some(({ operationId }) => operationId === id)) return 'a bill by hand'
   if (alerts.some(({ operationId }) => operationId === id)) return 'an alert'
   if ([...failingJobs].some(({ invoice }) => invoice === id)) return 'a failing job'
 
@@ -210,6 +204,7 @@ function findHowTold(world: World, id: string, alerts: readonly EntryAlert[]): s
   const payments = api.payments.filter(({ request }) => request.invoice === id)
   const last = payments.at(-1)
   if (last?.status === 'paid') return undefined
+  if (last?.status === 'processing') return 'an open debit'
 
   const hasLink = calls.some(({ name, paymentId }) => name === 'onActionRequired' && paymentId === last?.id)
   if (last?.status === 'requires_action' && hasLink) return 'onActionRequired'

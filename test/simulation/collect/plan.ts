@@ -1,12 +1,13 @@
 /** Turns a seed into a history of one or two invoices. A plan is plain data, so it can be shrunk and pinned. */
 import { seeded } from '../../support/seeded.ts'
+import type { OptionalListing } from '../journal.ts'
 
 export const MINUTE_MS = 60_000
 export const HOUR_MS = 3_600_000
 
 /** What the bank does with a saved card is in `CardApi`. `null` is no card. */
 const CARDS = ['good', 'spare', 'empty', 'stolen', '3ds'] as const
-export type Card = (typeof CARDS)[number]
+export type Card = (typeof CARDS)[number] | 'debit'
 
 /** The first three can also last, as an outage. */
 export const API_FAULTS = [
@@ -19,7 +20,28 @@ export const API_FAULTS = [
   'late',
   'slow',
 ] as const
-export type ApiFault = (typeof API_FAULTS)[number]
+/** With either 500, the route has rolled its row back. With `500-after-charge`, it had charged the card by then. */
+export type ApiFault = (typeof API_FAULTS)[number] | '500' | '500-after-charge'
+
+/** How the API's search by operation ID behaves. `SearchIndex` has the details. */
+export const SEARCHES = [
+  'right',
+  'lags',
+  'stalls',
+  'forgets',
+  'ignores-query',
+  'matches-prefix',
+  'wrong-account',
+] as const
+
+/** Usage, credits, or a charge that is no invoice's. */
+export interface Write {
+  readonly kind: 'charge' | 'credits' | 'usage'
+  readonly scope: string
+  readonly operationId: string
+  readonly meter?: string
+  readonly card?: Card
+}
 
 export const FUNCTIONS = ['load', 'markPaid', 'onPaid', 'onDeclined', 'onActionRequired'] as const
 export type FunctionName = (typeof FUNCTIONS)[number]
@@ -48,19 +70,51 @@ export interface Setting {
   readonly hasOnActionRequired: boolean
   /** The first card of each invoice. */
   readonly cards: readonly (Card | null)[]
+  readonly writes: readonly Write[]
+  /** With more than one, the workers use `createTenants`, and the invoices take turns. */
+  readonly scopes: readonly string[]
+  readonly cronIntervalMs: number
+  /** The client's `retry.maxAttempts`. */
+  readonly maxAttempts: number
+  readonly keyRetentionMs: number
+  readonly search: (typeof SEARCHES)[number] | 'none'
+  /** Whether one search lists the rows of all scopes. */
+  readonly sharesAccount: boolean
+  /** Whether a right search also replaces `statusPath`. */
+  readonly searchesForStatus: boolean
+  readonly listings: readonly OptionalListing[]
+  /** Whether support may be slow to act on `unknown`, or only acknowledge it and then do the work by hand. */
+  readonly isSupportCareless: boolean
+  /** The time from the end of the faults to the next sale, or `null` if there is none. */
+  readonly quietMs: number | null
 }
 
-/** `who` is a worker, and `what` an invoice. */
+/** `who` is a worker, `what` an invoice, and `write` one of the other writes. */
 export type Step =
   | { readonly do: 'wait'; readonly ms: number }
   | { readonly do: 'job'; readonly who: number; readonly what: number; readonly background: boolean }
+  | { readonly do: 'call'; readonly who: number; readonly write: number; readonly background: boolean }
+  | { readonly do: 'cancel'; readonly who: number; readonly write: number }
+  | { readonly do: 'cancel'; readonly who: number; readonly what: number }
+  /** Other customers make one write of each kind in each scope. */
+  | { readonly do: 'sale'; readonly who: number }
+  /** If the search is one that stalls, it gets no new rows for this time, and for `searches` more requests. */
+  | { readonly do: 'stall'; readonly ms: number; readonly searches: number }
   | { readonly do: 'change'; readonly what: number; readonly how: (typeof CHANGES)[number]; readonly card: Card }
   | { readonly do: 'click'; readonly who: number; readonly what: number; readonly card: Card }
-  /** The customer passes or fails 3-D Secure. */
+  /** The customer passes or fails 3-D Secure, and every open debit ends in the same way. */
   | { readonly do: 'authenticate'; readonly what: number; readonly isPassed: boolean }
   | { readonly do: 'set-balance'; readonly card: Card; readonly hasFunds: boolean }
   | { readonly do: 'api-fault'; readonly how: ApiFault }
-  | { readonly do: 'outage'; readonly how: ApiFault; readonly ms: number }
+  | {
+      readonly do: 'outage'
+      readonly how: ApiFault
+      readonly ms: number
+      /** What the first requests of the first keys meet instead. */
+      readonly firsts?: readonly ApiFault[]
+      /** Whether sales and look-ups still work. */
+      readonly isPartial?: boolean
+    }
   /** The fault lets `skip` calls of that worker pass, and then hits `times` calls. */
   | {
       readonly do: 'fault'
@@ -84,12 +138,22 @@ export interface Plan {
 
 const WAITS_MS = [5, 20, 50, 100, 300, 1000, 5000, 30_000, 130_000, 5 * MINUTE_MS, 20 * MINUTE_MS]
 
-export function generatePlan(seed: number): Plan {
+interface Dice {
+  readonly random: () => number
+  readonly chance: (share: number) => boolean
+  readonly below: (count: number) => number
+  readonly oneOf: <const Item>(items: readonly Item[]) => Item
+}
+
+export function createDice(seed: number): Dice {
   // Neighbouring seeds of this generator would begin alike.
   const random = seeded(Math.imul(seed, 0x9e3779b1))
-  const chance = (share: number): boolean => random() < share
   const below = (count: number): number => Math.floor(random() * count)
-  const oneOf = <const Item>(items: readonly Item[]): Item => items[below(items.length)]!
+  return { random, below, chance: (share) => random() < share, oneOf: (items) => items[below(items.length)]! }
+}
+
+export function generatePlan(seed: number): Plan {
+  const { random, chance, below, oneOf } = createDice(seed)
 
   const setting: Setting = {
     driver: oneOf(['start', 'start', 'resume']),
@@ -104,6 +168,17 @@ export function generatePlan(seed: number): Plan {
     hasOnDeclined: chance(0.8),
     hasOnActionRequired: chance(0.8),
     cards: Array.from({ length: oneOf([1, 1, 2]) }, () => oneOf([...CARDS, 'empty', 'stolen', null])),
+    writes: [],
+    scopes: ['shop/test'],
+    cronIntervalMs: 5 * MINUTE_MS,
+    maxAttempts: 5,
+    keyRetentionMs: 24 * HOUR_MS,
+    search: 'none',
+    sharesAccount: false,
+    searchesForStatus: false,
+    listings: [],
+    isSupportCareless: false,
+    quietMs: null,
   }
   const hasCheckout = chance(0.4)
 

@@ -1,25 +1,31 @@
 /**
  * A person who answers alerts. They look the truth up at the API and in the table, and then take one of the choices that
- * `billonce alerts` prints. They run only a command that the printed step offers.
+ * `billonce alerts` prints. They run only a command that the printed step offers, unless they are careless.
  */
+import type { BillingClient } from 'billonce'
 import { acknowledgeAlert, findAlerts, recordEvidence, retryOperation } from 'billonce/admin'
 import type { EntryAlert } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import { listCommands } from '../../../src/cli/explain/advice.ts'
 import { adviseOnAlert } from '../../../src/cli/explain/alert.ts'
 import { seeded } from '../../support/seeded.ts'
+import { isOpen } from './payment.ts'
+import type { Write } from './plan.ts'
 import { Worker } from './worker.ts'
 import type { World } from './world.ts'
 
 const SIGNED = { by: 'Ada', why: 'checked' }
+/** Long enough for a search to settle the write between reading its alert and acting on it. */
+const MAX_HESITATION_MS = 120_000
 
 /** One alert, while support works on it. */
 interface Ticket {
   readonly alert: EntryAlert
   readonly entry: JournalEntry
   readonly commands: readonly string[]
-  /** The process of the command line, with the application's config. */
-  readonly command: Worker
+  readonly write: Write
+  /** The client of the command line, with the application's config. */
+  readonly client: BillingClient
   readonly random: () => number
 }
 
@@ -30,6 +36,10 @@ export class Support {
   readonly shipped = new Set<string>()
   /** When support began to record "not applied" for a charge without a result. */
   readonly decisions: { readonly invoice: string; readonly key: string; readonly atMs: number }[] = []
+  /** The writes that support has billed by hand, without closing an invoice. */
+  readonly handBills: Write[] = []
+  /** When support had acknowledged `unknown`, or recorded "not applied". */
+  readonly takeovers: { readonly write: Write; readonly key: string; readonly atMs: number }[] = []
   isBusy = false
   readonly #world: World
 
@@ -57,22 +67,29 @@ export class Support {
       const commands = listCommands(adviseOnAlert(alert, entry))
       command.note(`alert ${alert.reason} ${alert.detail} for ${alert.operationId} (${alert.key.slice(0, 4)})`)
 
+      const write = this.#world.writes.find(alert)
+      const client = command.getClient(alert.scope)
+      if (this.#world.plan.setting.isSupportCareless && alert.reason === 'unknown')
+        await command.sleep(random() * MAX_HESITATION_MS)
+
       // A command may be refused, for example because it comes too early. The alert then stays for the next visit.
-      await this.#answer({ alert, entry, commands, command, random }).catch((error: unknown) => {
+      await this.#answer({ alert, entry, commands, write, client, random }).catch((error: unknown) => {
         if (!(error instanceof Error && 'code' in error)) throw error
         command.note(`is refused: ${error.message}`)
       })
     }
 
-    await command.client.close()
+    await command.billing.close()
     this.isBusy = false
   }
 
   async #answer(ticket: Ticket): Promise<void> {
     const { alert, commands, entry, random } = ticket
-    const { table } = this.#world
+    const { plan, table } = this.#world
     const id = alert.operationId
 
+    const mayTakeOver = plan.setting.isSupportCareless && entry.state === 'unknown' && !alert.isCheckoutTry
+    if (mayTakeOver && random() < 0.5) return await this.#takeOver(ticket)
     if (alert.reason === 'not-owed') return await this.#keepOrRefund(ticket)
     if (alert.detail === 'zero-amount') return this.#close(id)
     if (alert.detail === 'no-card') return random() < 0.5 ? this.#close(id) : this.#getCard(ticket)
@@ -85,6 +102,7 @@ export class Support {
     if (alert.reason === 'action-required') return await this.#endOrPassOnLink(ticket)
 
     if (alert.reason !== 'rejected' && alert.reason !== 'expired' && alert.reason !== 'unknown') return
+    if (!table.ids.includes(id)) return await this.#billUnpaidWrite(ticket)
     if (alert.isCheckoutTry || table.get(id).status !== 'open') return await this.#acknowledge(ticket)
     await this.#billUnpaid(ticket)
   }
@@ -109,14 +127,15 @@ export class Support {
   }
 
   async #recordResult(ticket: Ticket): Promise<void> {
-    const { api, line } = this.#world
+    const { api, line, table } = this.#world
     const { key, operationId: id, isCheckoutTry } = ticket.alert
+    const isInvoice = table.ids.includes(id) && !isCheckoutTry
     const payment = api.findByKey(key)
 
     if (payment?.status === 'paid') {
       this.#act('records applied')
       const receipt = { id: payment.id, ...(isCheckoutTry && { amount: payment.request.amount, currency: 'usd' }) }
-      await recordEvidence(ticket.command.client, { key }, { source: 'decision', ...SIGNED, found: 'applied', receipt })
+      await recordEvidence(ticket.client, { key }, { source: 'decision', ...SIGNED, found: 'applied', receipt })
       return
     }
 
@@ -124,16 +143,54 @@ export class Support {
     if (api.requests.some((request) => request.key === key && request.isInTransit)) return
     if (payment) api.end(payment, 'declined')
 
-    const billsByHand = !isCheckoutTry && ticket.random() < 0.35
+    const billsByHand = isInvoice && ticket.random() < 0.35
     if (billsByHand) this.#billByHand(id)
 
     this.#act('records not applied')
     const atMs = line.nowMs
-    await recordEvidence(ticket.command.client, { key }, { source: 'decision', ...SIGNED, found: 'not-applied' })
+    await recordEvidence(ticket.client, { key }, { source: 'decision', ...SIGNED, found: 'not-applied' })
     if (ticket.entry.state === 'unknown') this.decisions.push({ invoice: id, key, atMs })
+    this.takeovers.push({ write: ticket.write, key, atMs: line.nowMs })
 
     // Otherwise the alert `rejected` has to remind them.
-    if (!billsByHand && !isCheckoutTry && ticket.random() < 0.4) this.#runJob(ticket)
+    if (!billsByHand && isInvoice && ticket.random() < 0.4) this.#runJob(ticket)
+  }
+
+  /** Only acknowledges the alert, and then ships or bills by hand. An unpaid invoice stays open. */
+  async #takeOver(ticket: Ticket): Promise<void> {
+    const { api, line, table } = this.#world
+    const { alert, client, write } = ticket
+    const { key, operationId: id } = alert
+    const payment = api.findByKey(key)
+    const row = table.ids.includes(id) ? table.get(id) : undefined
+
+    const isInFlight = api.requests.some((request) => request.key === key && request.isInTransit)
+    const isNotOwed = row && (row.status !== 'open' || row.amount !== payment?.request.amount)
+    if (isInFlight || (payment && (isOpen(payment) || (payment.status === 'paid' && isNotOwed))))
+      return await this.#recordResult(ticket)
+
+    // The alert may have ended since it was read.
+    if (!(await acknowledgeAlert(client, alert, SIGNED))) return
+    this.takeovers.push({ write, key, atMs: line.nowMs })
+
+    if (payment?.status === 'paid') {
+      this.#act('only acknowledges, and ships by hand')
+      if (row) table.update(id, { status: 'paid', paymentId: payment.id, amount: payment.request.amount })
+      this.shipped.add(payment.id)
+    } else if (!row || row.status === 'open') {
+      this.#act('only acknowledges, and bills by hand')
+      this.handBills.push(write)
+    }
+  }
+
+  /** Support believes `rejected` and `expired`, so a wrong one shows as a second bill. */
+  async #billUnpaidWrite(ticket: Ticket): Promise<void> {
+    const { alert, client, write } = ticket
+    if (alert.reason === 'expired') await client.cancel({ key: alert.key })
+
+    this.#act('bills by hand')
+    this.handBills.push(write)
+    await this.#acknowledge(ticket)
   }
 
   async #endOrPassOnLink(ticket: Ticket): Promise<void> {
@@ -152,7 +209,7 @@ export class Support {
 
   /** The charge of an open invoice has ended unpaid. */
   async #billUnpaid(ticket: Ticket): Promise<void> {
-    const { alert, command, commands, entry, random } = ticket
+    const { alert, client, commands, entry, random } = ticket
     const { table } = this.#world
     const id = alert.operationId
     const roll = random()
@@ -166,7 +223,7 @@ export class Support {
     if (retry && (roll < 0.65 || entry.state === 'unknown')) {
       this.#act('retries')
       const options = { ...SIGNED, keepAlert: true, notSentElsewhere: retry === 'retry-unshared' }
-      await this.#world.ask('retry', id, () => retryOperation(command.client, { key: alert.key }, options))
+      await this.#world.ask('retry', id, () => retryOperation(client, { key: alert.key }, options))
       return
     }
 
@@ -201,14 +258,15 @@ export class Support {
     if (this.#world.table.get(id).status === 'open') this.#world.table.update(id, { status: 'void' })
   }
 
-  async #acknowledge({ alert, command, commands }: Ticket): Promise<void> {
+  async #acknowledge({ alert, client, commands }: Ticket): Promise<void> {
     if (!commands.includes('acknowledge')) return
 
     this.#act('acknowledges')
-    await acknowledgeAlert(command.client, alert, SIGNED)
+    await acknowledgeAlert(client, alert, SIGNED)
   }
 
   #act(action: string): void {
+    this.#world.hasNeededPerson = true
     this.#world.note(`support ${action}`)
     this.#world.count(`support ${action}`)
   }

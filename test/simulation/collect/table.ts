@@ -1,6 +1,6 @@
 /** The application: its table of invoices, its functions for `defineInvoices`, and its webhook. */
 import type { InvoicesOptions } from 'billonce/invoices'
-import type { Payment } from './api.ts'
+import type { Payment } from './payment.ts'
 import { MINUTE_MS } from './plan.ts'
 import type { Card, FunctionName, Step } from './plan.ts'
 import type { Worker } from './worker.ts'
@@ -55,6 +55,11 @@ export class Table {
       }
       this.versions.push({ invoice: `inv-${index}`, row, atMs: world.line.nowMs })
     }
+  }
+
+  getScope(id: string): string {
+    const { scopes } = this.#world.plan.setting
+    return scopes[this.ids.indexOf(id) % scopes.length]!
   }
 
   get(id: string): Row {
@@ -138,6 +143,7 @@ export class Table {
       })
 
     return {
+      isInvoice: plan.setting.writes.length > 0 ? (id) => this.ids.includes(id) : undefined,
       load: async (id) => {
         const { mayRetryAtMs, ...row } = await this.load(by, id)
         return { ...row, currency: 'usd', mayRetryAt: mayRetryAtMs === null ? null : new Date(mayRetryAtMs) }

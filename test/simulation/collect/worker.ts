@@ -1,18 +1,19 @@
-/** A process with one real client. After a crash its calls never settle, but requests already sent still arrive. */
+/** A process with one real client, or `createTenants`. After a crash its calls never settle, but requests already sent still arrive. */
 import { apiDialect } from 'billonce'
-import type { BillingClient } from 'billonce'
+import type { ApiWrite, BillingClient } from 'billonce'
 import { checkoutRoutes } from 'billonce/checkout'
 import type { CheckoutRoutes } from 'billonce/checkout'
 import type { Dialect } from 'billonce/extend'
 import { defineInvoices } from 'billonce/invoices'
 import type { Invoices } from 'billonce/invoices'
+import { createTenants } from 'billonce/tenants'
 import { createClient } from '../../../src/core/client/client.ts'
 import { createDeferred } from '../../../src/core/async.ts'
 import { openJournal } from '../journal.ts'
 import type { JournalUser } from '../journal.ts'
 import { createRuntime } from '../process.ts'
 import type { Timeline } from '../timeline.ts'
-import type { FunctionName, Setting } from './plan.ts'
+import type { FunctionName, Setting, Write } from './plan.ts'
 import type { World } from './world.ts'
 
 export class Worker implements JournalUser {
@@ -20,54 +21,79 @@ export class Worker implements JournalUser {
   /** The `who` of the plan's steps. Fresh clients share it, and support's commands have none. */
   readonly who: number | undefined
   readonly line: Timeline
-  readonly client: BillingClient
+  readonly billing: Pick<BillingClient, 'close' | 'resume' | 'start' | 'subscribe'>
+  readonly getClient: (scope: string) => BillingClient
   readonly invoices: Invoices
-  readonly routes: CheckoutRoutes
   /** When it has crashed, or a call of its journal has failed. */
   readonly troublesAtMs: number[] = []
   isAlive = true
   readonly #crashed = createDeferred()
+  readonly #routes = new Map<string, CheckoutRoutes>()
   readonly #world: World
 
   constructor(world: World, who: number | undefined) {
-    const { api, machine, plan, table, workers } = world
+    const { api, machine, plan, table, workers, writes } = world
     this.#world = world
     this.who = who
     this.line = world.line
     this.owner = `${who === undefined ? 'command' : 'ABC'[who]}${workers.push(this)}`
 
+    const { listings, maxAttempts, operationIds, scopes } = plan.setting
     const send = ((url: string, init: RequestInit) => api.fetch(this, url, init)) as typeof fetch
     this.invoices = defineInvoices(table.describe(this))
-    this.client = createClient(
-      {
-        baseUrl: 'https://billing.test/',
-        scope: 'shop/test',
-        credentials: { authorization: 'Bearer sk_test' },
-        dialect: describeApi(plan.setting),
-        operationIds: plan.setting.operationIds,
-        journal: openJournal(world.disk, this),
-        invoices: this.invoices,
-      },
-      createRuntime(this, { machine, isBrowser: false }, send, plan.seed + workers.length),
-    )
+    const options = {
+      baseUrl: 'https://billing.test/',
+      dialect: describeApi(plan.setting),
+      operationIds,
+      retry: { maxAttempts },
+      journal: openJournal(world.disk, this, listings),
+      invoices: this.invoices,
+      onSettled: writes.createHandlers(),
+    }
 
-    this.client.subscribe((event) => {
+    if (scopes.length > 1) {
+      const tenants = createTenants({
+        ...options,
+        fetch: send,
+        credentials: ({ scope }) => ({ scope, headers: { authorization: scope } }),
+      })
+      this.billing = tenants
+      this.getClient = (scope) => tenants.client(scope)
+      // These clients use the global timers, which outlive a crash.
+      void this.#crashed.promise.then(() => tenants.close()).catch(() => {})
+    } else {
+      const runtime = createRuntime(this, { machine, isBrowser: false }, send, plan.seed + workers.length)
+      const scope = scopes[0]!
+      const client = createClient({ ...options, scope, credentials: { authorization: scope } }, runtime)
+      this.billing = client
+      this.getClient = () => client
+    }
+
+    this.billing.subscribe((event) => {
       if (event.type !== 'state') return
       const state = event.reason ? `${event.to} ${event.reason}` : event.to
       this.note(`stores ${event.key.slice(0, 4)} as ${state}`)
       world.count(`state ${state}`)
     })
+  }
 
-    this.routes = checkoutRoutes(this.client, {
-      order: async (id) => {
-        const { status, amount } = await table.load(this, id)
-        return status === 'void' ? undefined : { amount, currency: 'usd', paid: status === 'paid' }
-      },
-      cancel: ({ receipt }) => {
-        const payment = api.payments.find(({ id }) => id === receipt.id)
-        if (payment && this.isAlive) api.end(payment, 'declined')
-      },
-    })
+  getRoutes(scope: string): CheckoutRoutes {
+    const { api, table } = this.#world
+    const routes =
+      this.#routes.get(scope) ??
+      checkoutRoutes(this.getClient(scope), {
+        order: async (id) => {
+          const { status, amount } = await table.load(this, id)
+          return status === 'void' ? undefined : { amount, currency: 'usd', paid: status === 'paid' }
+        },
+        cancel: ({ receipt }) => {
+          const payment = api.payments.find(({ id }) => id === receipt.id)
+          if (payment && this.isAlive) api.end(payment, 'declined')
+        },
+      })
+
+    this.#routes.set(scope, routes)
+    return routes
   }
 
   note(text: string): void {
@@ -113,29 +139,33 @@ export class Worker implements JournalUser {
   }
 }
 
-function describeApi({ checksKeyFirst, keepsRejections, hasLookUp }: Setting): Dialect {
+function describeApi(setting: Setting): Dialect {
+  const { checksKeyFirst, hasLookUp, keepsRejections, keyRetentionMs, search, searchesForStatus } = setting
+  const describeRoute = (kind: Write['kind']): ApiWrite => ({
+    path: `/${kind}`,
+    lookUp: search === 'none' ? undefined : `/${kind}?invoice={operationId}`,
+    body: (params, { operationId }) => ({ invoice: operationId, ...params, metadata: undefined }),
+    read({ json: { status, id, amount, currency } }) {
+      if (status === 'paid')
+        return { status: 'succeeded', id, ...(amount && { amount }), ...(currency && { currency }) }
+      if (status === 'processing') return { status, id }
+      if (status === 'requires_action') return { status: 'requires-action', id, url: `https://bank.test/${id}` }
+      return status === 'declined' ? { status: 'rejected', id, code: 'card_declined' } : undefined
+    },
+  })
+  const statusPath = search === 'right' && searchesForStatus ? undefined : '/charge/{id}'
+
   return apiDialect({
     name: 'cards',
     key: { header: 'Idempotency-Key' },
     checksKeyFirst,
     keepsRejections,
+    keyRetentionMs,
     ...(hasLookUp && { lookUp: { path: ({ key }) => `keys/${key}` } }),
     writes: {
-      charge: {
-        path: '/payments',
-        statusPath: '/payments/{id}',
-        body: ({ amount, currency, paymentMethod }, { operationId }) => ({
-          invoice: operationId,
-          amount,
-          currency,
-          paymentMethod,
-        }),
-        read({ json: { status, id, amount, currency } }) {
-          if (status === 'paid') return { status: 'succeeded', id, amount, currency }
-          if (status === 'requires_action') return { status: 'requires-action', id, url: `https://bank.test/${id}` }
-          return status === 'declined' ? { status: 'rejected', id, code: 'card_declined' } : undefined
-        },
-      },
+      charge: { ...describeRoute('charge'), statusPath },
+      credits: describeRoute('credits'),
+      usage: describeRoute('usage'),
     },
   })
 }
