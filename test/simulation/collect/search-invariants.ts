@@ -29,6 +29,19 @@ function listPaid(world: World, write: Write): Payment[] {
   return listPayments(world, write).filter(({ status }) => status === 'paid' || status === 'refunded')
 }
 
+/**
+ * Whether the request is in a documented limit: its invoice has got a new card only after the key window, so that card
+ * is sent under the key of the old card's decline.
+ */
+export function isLateNewCard(world: World, { atMs, card, key }: WriteRequest): boolean {
+  const earlier = world.api.payments.filter(({ request }) => request.key === key && request.atMs < atMs)
+  const wasWindowOver = world.stops.some(
+    (stop) => stop.key === key && stop.reason === 'window-over' && stop.atMs < atMs,
+  )
+  const areDeclined = earlier.every(({ status }) => status === 'declined')
+  return wasWindowOver && areDeclined && earlier.some(({ request }) => request.card !== card)
+}
+
 /** A write is billed at most once, by billonce or by hand. */
 function checkBills(world: World, write: Write): string | undefined {
   const bills = listPaid(world, write).map(({ id }) => id)
@@ -145,6 +158,7 @@ function findExcuse(world: World, alert: EntryAlert): string | undefined {
   const wasWithdrawn = writes.cancellations.some((one) => one.write === write)
 
   if (support.takeovers.some((one) => one.write === write)) return "support's own act"
+  if (requests.some((request) => request.key === key && isLateNewCard(world, request))) return 'a late new card'
   if (reason === 'expired') return alert.sinceMs < faultsEndAtMs + plan.setting.quietMs! ? 'an expiry' : undefined
   if (reason === 'rejected') {
     if (!isInvoice && write.kind !== 'usage') return 'a purchase'
