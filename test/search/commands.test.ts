@@ -9,7 +9,7 @@ import { virtualTime } from '../support/world.ts'
 import { searchExactly } from './api.ts'
 import { describeApi, describeStandardApi } from './dialect.ts'
 import { COUNTED, PAID, UNBILLED, UNKNOWN } from './ends.ts'
-import { ID, openShop, OTHER_SCOPE, SCOPE, Shop } from './shop.ts'
+import { ID, openShop, Shop } from './shop.ts'
 import { openSqlite } from './sqlite.ts'
 
 inlineSqliteThread()
@@ -39,20 +39,21 @@ describe('billonce resume', () => {
     await shop.expectEnd(PAID)
   })
 
-  test('sends and counts the cleared writes of many tenants', { tags: 'full' }, async () => {
-    const scopes = [SCOPE, OTHER_SCOPE, ...Array.from({ length: 18 }, (_, index) => `tenant-${index}/test`)]
-    const shop = await openShop({ scopes })
-    for (const scope of scopes) await shop.lose({ scope })
+  // Once a thousand searches are waiting, further ones are postponed until their tenant's pass has ended.
+  test('sends and counts the cleared writes of 160 tenants', { tags: 'long' }, async () => {
+    const scopes = Array.from({ length: 160 }, (_, index) => `tenant-${index}/test`)
+    const ids = Array.from({ length: 8 }, (_, index) => `job-${index}-of-ada`)
+    const shop = await openShop({ scopes, write: 'usage' })
+    for (const scope of scopes) for (const id of ids) await shop.lose({ id, scope })
     await shop.endOutage()
     await shop.sell()
-    // The searches queue up, so some are postponed until their tenant's pass has ended.
-    shop.api.search = (rows, order) => new Promise((resolve) => setTimeout(resolve, 100, searchExactly(rows, order)))
+    shop.api.search = (rows, order) => new Promise((resolve) => setTimeout(resolve, 1000, searchExactly(rows, order)))
 
-    const { code, summary } = await runForJson(shop, 'resume', '--time-limit', '50s', '--concurrency', '1')
+    const { code, summary } = await runForJson(shop, 'resume')
 
-    expect(summary).toMatchObject({ total: scopes.length, succeeded: scopes.length })
+    expect(summary).toMatchObject({ total: 1280, succeeded: 1280 })
     expect(code).toBe(0)
-    for (const scope of scopes) await shop.expectEnd(PAID, { scope })
+    for (const scope of scopes) for (const id of ids) expect(shop.api.listBilled(id, scope)).toHaveLength(1)
   })
 
   test('fails if it cannot send a write that it has cleared', async () => {

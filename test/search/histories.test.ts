@@ -18,7 +18,8 @@ describe('in memory, driven by start()', () => {
 })
 
 describe.each(['start()', 'tenants.start()'] as const)('in memory, driven by %s without a pause', (driver) => {
-  for (const history of HISTORIES) testHistory(history, 'long', () => ({ driver, isContinuous: true }))
+  for (const history of HISTORIES.filter(({ dependsOnDriver }) => dependsOnDriver))
+    testHistory(history, 'long', () => ({ driver, isContinuous: true }))
 })
 
 describe('on SQLite', () => {
