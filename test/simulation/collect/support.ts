@@ -186,6 +186,8 @@ export class Support {
   /** Support believes `rejected` and `expired`, so a wrong one shows as a second bill. */
   async #billUnpaidWrite(ticket: Ticket): Promise<void> {
     const { alert, client, write } = ticket
+    // A search has settled the write since its alert was listed.
+    if (alert.reason === 'unknown') return
     if (alert.reason === 'expired') await client.cancel({ key: alert.key })
 
     this.#act('bills by hand')
