@@ -134,7 +134,7 @@ describe('the later control', () => {
   })
 })
 
-describe('the earlier control', () => {
+describe('the earlier control', { tags: 'full' }, () => {
   test('must be older than the window of a shared key', async () => {
     const shop = new Shop({ write: 'usage' })
     await shop.work()
@@ -162,7 +162,7 @@ describe('the earlier control', () => {
   })
 })
 
-describe('no control is', () => {
+describe('no control is', { tags: 'full' }, () => {
   test('a success of another kind', async () => {
     const shop = await openShop()
     await shop.lose()

@@ -158,7 +158,7 @@ describe('a proof counts', () => {
   })
 })
 
-describe('a cleared write', () => {
+describe('a cleared write', { tags: 'full' }, () => {
   test('has had no effect, so it can be canceled', async () => {
     const shop = await openShop({ write: 'usage' })
     await shop.lose()
@@ -173,7 +173,7 @@ describe('a cleared write', () => {
     await shop.expectEnd({})
   })
 
-  test('is still unsent after a 429, although attempts were dropped before the proof', { tags: 'full' }, async () => {
+  test('is still unsent after a 429, although attempts were dropped before the proof', async () => {
     const shop = await openShop()
     await shop.lose()
     await shop.dropAttempts()

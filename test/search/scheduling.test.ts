@@ -163,7 +163,7 @@ test('the summary of tenants.resume() counts the cleared writes of all tenants',
   expect(summary).toMatchObject({ total: 2, succeeded: 2, waiting: 0 })
 })
 
-describe('deliverAll', () => {
+describe('deliverAll', { tags: 'full' }, () => {
   test('resolves once it has sent a cleared write', async () => {
     const shop = await openWithBacklog()
     await shop.sell()
@@ -196,7 +196,7 @@ describe('deliverAll', () => {
   })
 })
 
-describe.each(casesOfRun(['start()', 'tenants.start()'] as const))('%s', (driver) => {
+describe.each(['start()', 'tenants.start()'] as const)('%s', { tags: 'full' }, (driver) => {
   test('searches after the success of another process', async () => {
     const shop = await openWithBacklog({ driver })
     await shop.wait(2 * HOUR_MS)
@@ -223,7 +223,7 @@ describe.each(casesOfRun(['start()', 'tenants.start()'] as const))('%s', (driver
     await shop.expectEnd(PAID)
   })
 
-  test('searches for a write that stops after its controls have come', { tags: 'full' }, async () => {
+  test('searches for a write that stops after its controls have come', async () => {
     const shop = await openShop({ driver, client: { operationIds: 'local' } })
     await shop.lose({ id: 'without-controls', write: 'usage' })
     await shop.endOutage()
