@@ -41,7 +41,7 @@ describe.each([
 
     await letAnotherPay(shop)
     expect((await shop.getEntry()).state).toBe(driver === 'start()' ? 'rejected' : 'unknown')
-    expect(await pollStatus(shop)).toMatchObject({ status: 'failed' })
+    expect(await pollStatus(shop)).toMatchObject({ status: 'failed', code: 'not-paid' })
     expect(shop.api.listKeys(ID)).toHaveLength(length)
 
     expect(await clickPay(shop, 'second')).toMatchObject({ status: 'succeeded' })
@@ -77,3 +77,21 @@ describe.each([
     await shop.expectEnd({ billed: ['first 5000'] })
   })
 })
+
+test.for([2, 30])(
+  'without start(), her first request %i hours after a lost try pays with the new card',
+  async (hours) => {
+    const shop = new Shop()
+    await clickPay(shop, 'card', 'earlier')
+    await skipTime(MINUTE_MS)
+    shop.api.down = 503
+    await clickPay(shop, 'first')
+    await skipTime(hours * HOUR_MS)
+    shop.api.down = undefined
+    await clickPay(shop, 'card', 'later')
+    await skipTime(MINUTE_MS)
+
+    expect(await clickPay(shop, 'second')).toMatchObject({ status: 'succeeded' })
+    await shop.expectEnd({ billed: ['second 5000'] })
+  },
+)

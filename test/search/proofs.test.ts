@@ -269,12 +269,15 @@ describe('a write that its caller has given up', () => {
     await shop.expectEnd(UNBILLED)
   })
 
-  test('is not sent if a client without the dialect cancels it during its retries', async () => {
+  test.for([
+    ['the search', WITHOUT_SEARCH],
+    ['the dialect', { dialect: undefined }],
+  ] as const)('is not sent if a client without %s cancels it during its retries', async ([, changes]) => {
     const shop = await openShop({ write: 'usage' })
     await shop.lose()
     const { key } = await shop.getEntry()
 
-    const canceling = shop.runElsewhere((billing) => billing.cancel({ key }), { dialect: undefined })
+    const canceling = shop.runElsewhere((billing) => billing.cancel({ key }), changes)
     await expect(canceling).rejects.toThrow(NotCancelableError)
     await shop.recover()
 

@@ -1,7 +1,7 @@
 /** A paid row counts only if it can be no other write's. */
-import { acknowledgeAlert, findAlerts, recordEvidence } from 'billonce/admin'
+import { acknowledgeAlert, findAlerts, prune, recordEvidence } from 'billonce/admin'
 import { expect, test } from 'vitest'
-import { HOUR_MS } from '../../src/core/util/time.ts'
+import { DAY_MS, HOUR_MS } from '../../src/core/util/time.ts'
 import { casesOfRun } from '../support/length.ts'
 import { virtualTime } from '../support/world.ts'
 import { filterByOrder, getOrder, searchExactly } from './api.ts'
@@ -232,3 +232,18 @@ test.for(['lose', 'cutOff'] as const)(
     expect((await shop.getEntry()).state).toBe('unknown')
   },
 )
+
+test('a row is not skipped as that of a pruned write, whose body would fit any', async () => {
+  const shop = await openShop({ write: 'usage' })
+  shop.api.createId = (body) => getOrder(body)!
+  await shop.bill({ meter: 'pages' })
+  await shop.wait(70 * DAY_MS)
+  await shop.run((billing) => prune(billing))
+  expect((await shop.getEntry()).request.body).toBeNull()
+  await shop.sell()
+  shop.api.searchFor(ID, (rows) => filterByOrder(rows, ID).map((row) => ({ ...row, meter: row.meter?.toUpperCase() })))
+
+  await shop.cutOffAndRecover()
+
+  await shop.expectEnd({ billed: ['pages 3', 'exports 3'], ...UNKNOWN })
+})

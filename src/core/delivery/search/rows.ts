@@ -67,10 +67,12 @@ async function findOwnResult(journal: Journal, entry: JournalEntry, all: readonl
   const others = page.entries.filter(({ key, kind }) => key !== entry.key && kind === entry.kind)
   const findOwner = (row: SearchRow): JournalEntry | undefined =>
     others.find((other) => other.state === 'succeeded' && other.receipt.id === getPaidId(row))
-  // Each tenant's account may count its IDs from 1, and a row's ID may be the operation ID. So the bodies have to differ too.
+  // Each tenant's account may count its IDs from 1, and a row's ID may be the operation ID. So the bodies have to differ
+  // too, which a pruned one cannot show.
   const isAmbiguous = (row: SearchRow): boolean => {
     const owner = findOwner(row)
-    return owner !== undefined && (repeatsRequest(row, entry) || !repeatsRequest(row, owner))
+    if (!owner) return false
+    return owner.request.body === null || !repeatsRequest(row, owner) || repeatsRequest(row, entry)
   }
   if (all.some(isAmbiguous)) return UNCLEAR
 
