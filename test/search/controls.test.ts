@@ -349,3 +349,16 @@ describe.each(['start()', 'resume()'] as const)('a journal without listSuccesses
     await shop.expectEnd(BILLED_BUT_UNKNOWN)
   })
 })
+
+test('an old event keeps its alert if the list has dropped it for its age, also with local IDs', async () => {
+  const shop = await openShop({ write: 'usage', client: { operationIds: 'local' } })
+  const oldOrders = new Set([ID, ...shop.api.rows.map(getOrder)])
+  await shop.wait(7 * DAY_MS)
+  await shop.sell()
+  // After the outage, a list of the last seven days no longer shows these events.
+  shop.api.search = (rows, order) => searchExactly(oldOrders.has(order) ? [] : rows, order)
+
+  await shop.cutOffAndRecover({ options: { eventAtMs: Date.now() - 6 * DAY_MS } })
+
+  await shop.expectEnd({ billed: ['exports 3'], ...UNKNOWN })
+})

@@ -130,6 +130,10 @@ describe('a paid row', () => {
       { payment_status: 'REFUNDED' },
       { state: 'partially_refunded' },
       { captured: false },
+      { refund_status: 'full' },
+      { disputed: true },
+      { chargebacks: [{ id: 'cb_1' }] },
+      { voided_at: '2027-01-05T10:00:00Z' },
     ]),
   )('with %j ships nothing', async (fields) => {
     const shop = await cutOffWith(fields)
@@ -142,6 +146,7 @@ describe('a paid row', () => {
       { refunded: false, amount_refunded: 0, refunded_at: null, refunds: [] },
       { amountRefunded: { value: '0.00', currency: 'USD' }, refunds: { object: 'list', data: [], total_count: 0 } },
       { refundable: true, refundable_amount: 5000 },
+      { refund_status: 'none', disputed: false, voided_at: null },
     ]),
   )('with %j ships', async (fields) => {
     const shop = await cutOffWith(fields)
@@ -149,12 +154,30 @@ describe('a paid row', () => {
     await shop.expectEnd(PAID)
   })
 
-  test('that is refunded is not charged again if `read` takes it for a decline', async () => {
-    const readAsDecline: typeof read = (response) => read(response) ?? { status: 'rejected' }
+  const rejectOthers: typeof read = (response) => read(response) ?? { status: 'rejected' }
 
-    const shop = await cutOffWith({ status: 'refunded' }, describeApi({ route: { read: readAsDecline } }))
+  test.for(['refunded', 'disputed', 'in_review', 7])(
+    'that is %s is not charged again if `read` rejects every other status',
+    async (status) => {
+      const shop = await cutOffWith({ status }, describeApi({ route: { read: rejectOthers } }))
 
-    await shop.expectEnd(UNKNOWN)
+      await shop.expectEnd(UNKNOWN)
+    },
+  )
+
+  const rejectAbgelehnt: typeof read = (response) =>
+    response.json.status === 'abgelehnt' ? { status: 'rejected' } : read(response)
+
+  test.for([
+    ['failed', rejectOthers],
+    ['abgelehnt', rejectAbgelehnt],
+  ] as const)('that is %s does not keep a lost charge from going on', async ([status, readRow]) => {
+    const shop = await openShop({ client: { dialect: describeApi({ route: { read: readRow } }) } })
+    shop.api.searchFor(ID, () => [{ id: 'row_0', order: ID, status, voided_at: '2027-01-05T10:00:00Z' }])
+
+    await shop.loseAndRecover()
+
+    await shop.expectEnd(PAID)
   })
 
   test('that `read` does not understand is not charged again', async () => {

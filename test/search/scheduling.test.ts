@@ -319,6 +319,38 @@ test.for(['start()', 'resume()'] as const)('%s pauses after a search got a 429',
   for (const id of ids) await shop.expectEnd(COUNTED, { id })
 })
 
+test('start() keeps a Retry-After of ten minutes', { tags: 'full' }, async () => {
+  const shop = await openWithBacklog({ driver: 'start()', write: 'usage', client: { concurrency: 2 } }, listIds(20))
+  const searchedAtMs: number[] = []
+  shop.api.search = () => {
+    searchedAtMs.push(Date.now())
+    return Response.json({}, { status: 429, headers: { 'retry-after': '600' } })
+  }
+
+  await shop.trade()
+  await runFor(HOUR_MS)
+
+  const minutes = new Set(searchedAtMs.map((atMs) => Math.round((atMs - searchedAtMs[0]!) / MINUTE_MS)))
+  expect(minutes.size).toBeGreaterThan(1)
+  expect(minutes.size).toBeLessThanOrEqual((Date.now() - searchedAtMs[0]!) / (10 * MINUTE_MS) + 1)
+})
+
+test('start() spreads the searches of a backlog, to leave a rate limit to new sales', { tags: 'full' }, async () => {
+  const ids = listIds(20)
+  const shop = await openWithBacklog({ driver: 'start()', write: 'usage', client: { concurrency: 2 } }, ids)
+  const searchedAtMs: number[] = []
+  shop.api.search = (rows, order) => {
+    searchedAtMs.push(Date.now())
+    return searchExactly(rows, order)
+  }
+
+  await shop.trade()
+  await shop.work()
+
+  expect(searchedAtMs.at(-1)! - searchedAtMs[0]!).toBeGreaterThan(30_000)
+  for (const id of ids) await shop.expectEnd(COUNTED, { id })
+})
+
 describe('back-off', { tags: 'full' }, () => {
   const REQUESTS_PER_FAILED_SEARCH = 3
 

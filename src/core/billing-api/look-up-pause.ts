@@ -1,7 +1,4 @@
-/**
- * Pauses background look-ups after a checkout's request or a search got a 429. Paying customers share the provider's limit,
- * and so does the backlog after an outage.
- */
+/** Pauses background look-ups after a 429, because paying customers share the API's limit. */
 import { parseRetryAfterMs } from '../model/response/response.ts'
 import type { HttpResponse } from '../model/response/response.ts'
 import { MINUTE_MS } from '../util/time.ts'
@@ -21,12 +18,14 @@ const POLL_MS = 250
 export class LookUpPause {
   readonly #clock: Clock
   readonly #closing: AbortSignal
+  readonly #maxRetryAfterMs: number
   #untilMs = 0
   #nextPauseMs = MIN_PAUSE_MS
 
-  constructor(clock: Clock, closing: AbortSignal) {
+  constructor(clock: Clock, closing: AbortSignal, maxRetryAfterMs: number = MAX_PAUSE_MS) {
     this.#clock = clock
     this.#closing = closing
+    this.#maxRetryAfterMs = maxRetryAfterMs
   }
 
   get remainingMs(): number {
@@ -37,8 +36,8 @@ export class LookUpPause {
   recordResponse(response: HttpResponse): void {
     if (response.status !== 429) this.#nextPauseMs = MIN_PAUSE_MS
     else if (this.remainingMs === 0) {
-      const pauseMs = Math.max(this.#nextPauseMs, parseRetryAfterMs(response) ?? 0)
-      this.#untilMs = this.#clock.monotonicMs() + Math.min(pauseMs, MAX_PAUSE_MS)
+      const askedMs = Math.min(parseRetryAfterMs(response) ?? 0, this.#maxRetryAfterMs)
+      this.#untilMs = this.#clock.monotonicMs() + Math.max(Math.min(this.#nextPauseMs, MAX_PAUSE_MS), askedMs)
       this.#nextPauseMs *= 2
     }
   }

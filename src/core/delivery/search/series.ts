@@ -59,7 +59,8 @@ export class SearchSeries {
 
     const testing = this.#tests.then(async (): Promise<LookUpFinding | undefined> => {
       if (this.#hasResponded) return undefined
-      return this.isDown ? { found: 'unclear' } : await this.lookUp(entry)
+      const isPaused = this.#context.billingApi.searchPause.remainingMs > 0
+      return this.isDown || isPaused ? { found: 'unclear' } : await this.lookUp(entry)
     })
     this.#tests = testing.catch(() => {})
     return testing.then((finding) => finding ?? this.lookUp(entry))
@@ -74,7 +75,7 @@ export class SearchSeries {
 
   /** A rate limit has its own pause. */
   #countFailure(): void {
-    if (this.#context.billingApi.lookUpPause.remainingMs === 0) this.failuresInRow += 1
+    if (this.#context.billingApi.searchPause.remainingMs === 0) this.failuresInRow += 1
   }
 
   /**
@@ -82,9 +83,10 @@ export class SearchSeries {
    * stored misses. Controls end it at once. Never rejects.
    *
    * @param isRepeat this pass has searched for the entry already
+   * @param isOver ends the wait at a rate limit
    */
-  async shouldSkip(entry: JournalEntry, isRepeat: boolean): Promise<boolean> {
-    if (this.isDown) return true
+  async shouldSkip(entry: JournalEntry, isRepeat: boolean, isOver: () => boolean): Promise<boolean> {
+    if (this.isDown || !(await this.#context.billingApi.searchPause.wait(isOver))) return true
 
     const waitMs = exponentialMs(MINUTE_MS, entry.misses - MAX_PROMPT_MISSES, MAX_BACKOFF_MS)
     const sinceMissMs = this.#context.journal.clock.nowMs() - (entry.evidence.at(-1)?.atMs ?? 0)

@@ -69,7 +69,8 @@ export function getDoubtPeriod(
   // to be recent. Without an attempt of our own, that device is the only doubt.
   const needsRecentControl = names === 'shared' && (mayGoOn(entry) || !hasAttemptInDoubt(entry))
   return {
-    fromMs: Math.min(startAtMs ?? entry.namedAtMs, firstAtMs),
+    // Many lists of usage show only the last days, by the time of the event.
+    fromMs: Math.min(startAtMs ?? entry.namedAtMs, firstAtMs, entry.eventAtMs ?? Infinity),
     untilMs: Math.max(getAttemptsEndMs(entry), needsRecentControl ? nowMs - lengthMs / 2 : 0),
   }
 }

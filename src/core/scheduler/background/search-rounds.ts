@@ -16,6 +16,9 @@ import { HOUR_MS, MINUTE_MS } from '../../util/time.ts'
 
 /** The rest after a round, for each write that it has left `unknown`. Each round reads all of them again. */
 const REST_PER_ENTRY_MS = 10
+/** A round spreads the writes that it settles over this time, unless that makes the gaps longer than `MAX_GAP_MS`. */
+const SPREAD_MS = 5 * MINUTE_MS
+const MAX_GAP_MS = 3000
 /** A success is stored a moment after its time was taken, so a round may miss the last ones. */
 const MAX_COMMIT_MS = 10_000
 
@@ -106,12 +109,18 @@ export class SearchRounds {
     const series = new SearchSeries(context)
     let successFromMs = Infinity
 
+    // These writes have waited for hours, so they can leave the API's rate limit to new sales.
+    const restMs = Math.min(MAX_GAP_MS, SPREAD_MS / due.length) * throttle.maxConcurrency
+    let notBegun = due.length
+
     await forEachConcurrent(due, throttle.maxConcurrency, async ({ key }) => {
+      notBegun -= 1
       const turn = await takeTurn(context, series, key, signal).catch((): Turn => ({ kind: 'failed' }))
       if (turn.kind === 'no-later-success') successFromMs = Math.min(successFromMs, turn.untilMs)
       else if (turn.kind === 'settled') {
         leftCount -= 1
         this.#count = undefined
+        if (notBegun > 0) await clock.sleep(restMs, signal, 'idle')
       } else {
         const failures = watch.tried.get(key)?.failures ?? 0
         const waitMs = turn.kind === 'failed' ? exponentialMs(MINUTE_MS, failures, HOUR_MS) : Infinity
@@ -134,9 +143,9 @@ async function takeTurn(
   signal: AbortSignal,
 ): Promise<Turn> {
   const { billingApi, journal } = context
-  const { lookUpPause } = billingApi
-  while (lookUpPause.remainingMs > 0 && !signal.aborted)
-    await journal.clock.sleep(lookUpPause.remainingMs, signal, 'idle')
+  const { searchPause } = billingApi
+  while (searchPause.remainingMs > 0 && !signal.aborted)
+    await journal.clock.sleep(searchPause.remainingMs, signal, 'idle')
   if (signal.aborted || series.isDown) return { kind: 'failed' }
 
   // Another process may have settled the entry meanwhile.
