@@ -344,15 +344,15 @@ describe('listings', () => {
   })
 
   test('the indexes of successes are built once, and only when a search needs them', async () => {
-    const listNames = async () => (await collection.indexes()).map(({ name }) => name).sort()
+    const listNames = async () => new Set((await collection.indexes()).map(({ name }) => name))
     await journal.countOpen()
-    expect(await listNames()).toEqual(['_id_', 'earlier', 'keys', 'newest'])
+    expect(await listNames()).toEqual(new Set(['_id_', 'earlier', 'keys', 'newest']))
 
     commands.length = 0
     const filter = { endpoint: 'https://billing.test/', scope: 'shop', kind: 'charge', atMs: 0 }
     for (const side of ['earlier', 'later'] as const) await journal.listSuccesses?.({ ...filter, side }, 1)
 
-    expect(await listNames()).toEqual(['_id_', 'earlier', 'earlier_settled', 'keys', 'newest', 'settled'])
+    expect(await listNames()).toEqual(new Set(['_id_', 'earlier', 'earlier_settled', 'keys', 'newest', 'settled']))
     expect(commands.filter(({ command }) => 'createIndexes' in command)).toHaveLength(1)
   })
 

@@ -40,8 +40,8 @@ function wasReturned(row: JsonObject): boolean {
 
 /** `true`, an amount above 0, a date, or a list that has an item. */
 function isSet(value: JsonValue): boolean {
-  if (Array.isArray(value)) return value.length > 0
-  return isJsonObject(value) ? Object.values(value).some(isSet) : /^(true$|[\d.]*[1-9])/.test(String(value))
+  if (typeof value !== 'object') return /^(true$|[\d.]*[1-9])/.test(String(value))
+  return Array.isArray(value) ? value.length > 0 : Object.values<JsonValue>(value ?? {}).some(isSet)
 }
 
 /**
