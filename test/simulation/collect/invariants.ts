@@ -209,6 +209,8 @@ function findHowTold(world: World, id: string, alerts: readonly EntryAlert[]): s
 
   const hasLink = calls.some(({ name, paymentId }) => name === 'onActionRequired' && paymentId === last?.id)
   if (last?.status === 'requires_action' && hasLink) return 'onActionRequired'
+  // The customer has its link, and it raises `action-required` only after three days.
+  if (last?.status === 'requires_action' && isToken(last.request.card)) return 'the checkout'
 
   const lastJobAtMs = asks.findLast(({ kind, invoice }) => kind === 'job' && invoice === id)!.beganAtMs
 

@@ -176,7 +176,8 @@ function findExcuse(world: World, alert: EntryAlert): string | undefined {
   if (payments.some(({ status, isRolledBack }) => status === 'paid' && !isRolledBack)) return undefined
 
   if (write.kind === 'charge' && requests.some((one) => one.key === key && one.fault?.startsWith('500'))) return 'a 500'
-  if (new Set(ownStops.map((stop) => stop.reason)).size < ownStops.length) return 'a second stop'
+  // A proof counts once for each reason. But a write that goes on after the faults have ended must not stop again.
+  if (ownStops.some((stop) => stop.reason === detail && stop.endedAtMs < faultsEndAtMs)) return 'a second stop'
   // Its retries go on until the key window ends, because a decline would be followed by the next card.
   if (reason === 'undelivered' && isInvoice && wasWithdrawn) return 'a refused cancel'
 

@@ -29,6 +29,10 @@ interface Ticket {
   readonly random: () => number
 }
 
+function findRetry({ commands }: Ticket): string | undefined {
+  return commands.find((name) => name.startsWith('retry'))
+}
+
 export class Support {
   /** Every alert that support has seen. */
   readonly alerts: EntryAlert[] = []
@@ -186,8 +190,12 @@ export class Support {
   /** Support believes `rejected` and `expired`, so a wrong one shows as a second bill. */
   async #billUnpaidWrite(ticket: Ticket): Promise<void> {
     const { alert, client, write } = ticket
-    // A search has settled the write since its alert was listed.
-    if (alert.reason === 'unknown') return
+    if (alert.reason === 'unknown') {
+      // Either the API has accepted no attempt, or a search has settled the write since its alert was listed.
+      if (ticket.entry.state === 'unknown' && findRetry(ticket)) await this.#retry(ticket)
+      return
+    }
+
     if (alert.reason === 'expired') await client.cancel({ key: alert.key })
 
     this.#act('bills by hand')
@@ -211,7 +219,7 @@ export class Support {
 
   /** The charge of an open invoice has ended unpaid. */
   async #billUnpaid(ticket: Ticket): Promise<void> {
-    const { alert, client, commands, entry, random } = ticket
+    const { alert, entry, random } = ticket
     const { table } = this.#world
     const id = alert.operationId
     const roll = random()
@@ -221,13 +229,7 @@ export class Support {
       return await this.#acknowledge(ticket)
     }
 
-    const retry = commands.find((name) => name.startsWith('retry'))
-    if (retry && (roll < 0.65 || entry.state === 'unknown')) {
-      this.#act('retries')
-      const options = { ...SIGNED, keepAlert: true, notSentElsewhere: retry === 'retry-unshared' }
-      await this.#world.ask('retry', id, () => retryOperation(client, { key: alert.key }, options))
-      return
-    }
+    if (findRetry(ticket) && (roll < 0.65 || entry.state === 'unknown')) return await this.#retry(ticket)
 
     if (alert.retryObstacles?.includes('declined') || table.get(id).paymentMethod === null) return this.#getCard(ticket)
 
@@ -235,6 +237,14 @@ export class Support {
     if (entry.state === 'rejected' && entry.attempts.some(({ status }) => status !== undefined && status >= 400))
       table.giveCard(id, table.get(id).paymentMethod)
     this.#runJob(ticket)
+  }
+
+  async #retry(ticket: Ticket): Promise<void> {
+    const { alert, client } = ticket
+    const options = { ...SIGNED, keepAlert: true, notSentElsewhere: findRetry(ticket) === 'retry-unshared' }
+
+    this.#act('retries')
+    await this.#world.ask('retry', alert.operationId, () => retryOperation(client, { key: alert.key }, options))
   }
 
   #getCard(ticket: Ticket): void {

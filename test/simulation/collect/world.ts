@@ -43,6 +43,8 @@ export interface Stop {
   readonly key: string
   readonly reason: string
   readonly atMs: number
+  /** When the write left that state. */
+  endedAtMs: number
 }
 
 type Fault = { -readonly [Name in keyof (Step & { do: 'fault' })]: (Step & { do: 'fault' })[Name] }
@@ -77,7 +79,6 @@ export class World {
   faultsEndAtMs = Infinity
   /** The alerts that were left after support's last round. */
   lastAlerts: readonly EntryAlert[] = []
-  readonly #states = new Map<string, JournalEntry['state']>()
   #clicks = 0
   #downUntilMs = 0
 
@@ -309,11 +310,14 @@ export class World {
 
   #recordState(entry: JournalEntry): void {
     const { key, state } = entry
-    const wasUnknown = this.#states.get(key) === 'unknown'
-    this.#states.set(key, state)
+    const { nowMs } = this.line
+    const stop = this.stops.find((one) => one.key === key && one.endedAtMs === Infinity)
 
-    if (state === 'unknown' && !wasUnknown) this.stops.push({ key, reason: entry.reason, atMs: this.line.nowMs })
-    if (state !== 'unknown' && wasUnknown && entry.evidence.at(-1)?.source === 'look-up')
+    if (state === 'unknown' && !stop) this.stops.push({ key, reason: entry.reason, atMs: nowMs, endedAtMs: Infinity })
+    if (state === 'unknown' || !stop) return
+
+    stop.endedAtMs = nowMs
+    if (entry.evidence.at(-1)?.source === 'look-up')
       this.count(`look-up makes ${entry.notes?.isCollected ? 'invoice' : entry.kind} ${state}`)
   }
 
