@@ -6,7 +6,7 @@ import type { EntryAlert } from 'billonce/admin'
 import { describeRequest, isToken, JOURNAL_CALLS_MS, wasLearned } from './payment.ts'
 import type { InvoiceRequest } from './payment.ts'
 import { MINUTE_MS } from './plan.ts'
-import { findWriteViolations, isLateNewCard } from './search-invariants.ts'
+import { findWriteViolations, isLateChange } from './search-invariants.ts'
 import type { Row } from './table.ts'
 import type { World } from './world.ts'
 
@@ -94,7 +94,7 @@ function checkBody(world: World, request: InvoiceRequest, earlier: InvoiceReques
 
   const hasRow = world.api.payments.some((payment) => others.some((one) => one === payment.request))
   if (world.plan.setting.search !== 'none' && !hasRow) return world.count('key reused after a search')
-  if (isLateNewCard(world, request)) return world.count('key reused for a late new card')
+  if (isLateChange(world, request)) return world.count('key reused for a late change')
   return `second-body: ${describeRequest(request)} follows ${describeRequest(doubtful)}`
 }
 

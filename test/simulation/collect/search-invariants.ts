@@ -30,16 +30,18 @@ function listPaid(world: World, write: Write): Payment[] {
 }
 
 /**
- * Whether the request is in a documented limit: its invoice has got a new card only after the key window, so that card
- * is sent under the key of the old card's decline.
+ * Whether the request is in a documented limit: its invoice has got a new card or price only after the key window, so
+ * that it is sent under the key of a decline.
  */
-export function isLateNewCard(world: World, { atMs, card, key }: WriteRequest): boolean {
+export function isLateChange(world: World, { amount, atMs, card, key }: WriteRequest): boolean {
   const earlier = world.api.payments.filter(({ request }) => request.key === key && request.atMs < atMs)
   const wasWindowOver = world.stops.some(
     (stop) => stop.key === key && stop.reason === 'window-over' && stop.atMs < atMs,
   )
   const areDeclined = earlier.every(({ status }) => status === 'declined')
-  return wasWindowOver && areDeclined && earlier.some(({ request }) => request.card !== card)
+  return (
+    wasWindowOver && areDeclined && earlier.some(({ request }) => request.card !== card || request.amount !== amount)
+  )
 }
 
 /** A write is billed at most once, by billonce or by hand. */
@@ -158,7 +160,7 @@ function findExcuse(world: World, alert: EntryAlert): string | undefined {
   const wasWithdrawn = writes.cancellations.some((one) => one.write === write)
 
   if (support.takeovers.some((one) => one.write === write)) return "support's own act"
-  if (requests.some((request) => request.key === key && isLateNewCard(world, request))) return 'a late new card'
+  if (requests.some((request) => request.key === key && isLateChange(world, request))) return 'a late change'
   if (reason === 'expired') return alert.sinceMs < faultsEndAtMs + plan.setting.quietMs! ? 'an expiry' : undefined
   if (reason === 'rejected') {
     if (!isInvoice && write.kind !== 'usage') return 'a purchase'
