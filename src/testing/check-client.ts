@@ -30,7 +30,7 @@ export function createCheckClient(
 }
 
 /** @throws {InvalidInputError} the user's function has not returned the outcome of this operation */
-export function assertOutcomeOf(operationId: string, outcome: Outcome | undefined, field: string): void {
+export function assertOwnOutcome(operationId: string, outcome: Outcome | undefined, field: string): void {
   if (outcome?.operationId?.includes(operationId)) return
   throw new InvalidInputError(field, `${field} must pass its second argument on to the call, and return the outcome.`)
 }

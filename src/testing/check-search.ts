@@ -10,7 +10,7 @@ import { getInternals } from '../core/client/internals.ts'
 import { lookUpEntry } from '../core/feature-api.ts'
 import type { WriteContext } from '../core/feature-api.ts'
 import { matchesRequest } from '../core/model/response/receipt.ts'
-import { assertOutcomeOf, createCheckClient, MAX_ATTEMPTS, sleep } from './check-client.ts'
+import { assertOwnOutcome, createCheckClient, MAX_ATTEMPTS, sleep } from './check-client.ts'
 
 type Write = (billing: BillingClient, options: { readonly operationId: string }) => Promise<Outcome>
 
@@ -81,7 +81,7 @@ async function inspectWrite(
   try {
     const randomId = randomOperationId()
     const outcome = await write(billing, { operationId: randomId })
-    assertOutcomeOf(randomId, outcome, field)
+    assertOwnOutcome(randomId, outcome, field)
     if (field === 'openWrite' && (outcome.status !== 'accepted' || !hasSearch(client, outcome.kind))) {
       throw new InvalidInputError(
         field,

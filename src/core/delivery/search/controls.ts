@@ -10,7 +10,7 @@ import { MINUTE_MS } from '../../util/time.ts'
 import type { WriteContext } from '../context.ts'
 import { ControlFinder, isOnSide, listIdFields } from './control-finder.ts'
 import type { Control, Side } from './control-finder.ts'
-import { hasRowOf } from './rows.ts'
+import { hasControlRow } from './rows.ts'
 
 export type ControlCheck =
   /** A search that begins now would find any effect up to `untilMs`. */
@@ -122,7 +122,7 @@ export class Controls {
     const result = await billingApi.lookUp(control, 'skip')
     if (isSearchUnavailable(result)) return undefined
 
-    const isFound = result.found === 'unclear' && hasRowOf(control, result.rows ?? [])
+    const isFound = result.found === 'unclear' && hasControlRow(control, result.rows ?? [])
     this.#isFound.set(key, isFound)
     return isFound
   }

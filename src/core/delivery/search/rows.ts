@@ -20,7 +20,7 @@ export async function readOwnRow(journal: Journal, entry: JournalEntry, rows: re
 
   const receipt = 'receipt' in entry ? entry.receipt : null
   const hasId = receipt && receipt.id !== entry.key
-  const own = hasId ? findRowOf(receipt, rows)?.finding : await findOwnResult(journal, entry, rows)
+  const own = hasId ? findRowByReceipt(receipt, rows)?.finding : await findOwnResult(journal, entry, rows)
 
   // The server has returned a receipt. So a search without its row has failed, and must raise the alert for that.
   if (!own || (receipt && own.found === 'nothing')) return FAILED_LOOK_UP
@@ -28,13 +28,13 @@ export async function readOwnRow(journal: Journal, entry: JournalEntry, rows: re
 }
 
 /** Whether the rows have this success. If `read` takes it for a failure, it could do the same with a lost payment. */
-export function hasRowOf(control: SucceededEntry, rows: readonly SearchRow[]): boolean {
+export function hasControlRow(control: SucceededEntry, rows: readonly SearchRow[]): boolean {
   const { key, operationId, receipt } = control
   const live = rows.filter(({ finding }) => finding.found !== 'not-applied')
 
   // Without an ID of its own, only the body tells it from an older write with the same operation ID.
   if (receipt.id === key || receipt.id === operationId) return live.some((row) => repeatsRequest(row, control))
-  return findRowOf(receipt, live) !== undefined
+  return findRowByReceipt(receipt, live) !== undefined
 }
 
 /** A person who has acknowledged the alert may have shipped or refunded the order by hand. */
@@ -43,7 +43,7 @@ function isWithPerson({ notes, state }: JournalEntry): boolean {
 }
 
 /** A numeric ID may also be another row's order or customer, so only the ID's own field counts. */
-function findRowOf({ id, reply }: Receipt, rows: readonly SearchRow[]): SearchRow | undefined {
+function findRowByReceipt({ id, reply }: Receipt, rows: readonly SearchRow[]): SearchRow | undefined {
   const paths = findPathsTo(id, reply)
   const field = paths.includes('.id') ? '.id' : paths[0]
   return rows.find(

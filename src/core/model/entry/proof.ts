@@ -87,7 +87,7 @@ export function isOwedLater({ kind, notes }: JournalEntry): boolean {
 }
 
 /** Marks a write that a client with a search has just stopped. The version stays the same. */
-export function withAwaitedProof(entry: JournalEntry, nowMs: number): JournalEntry {
+export function markAwaitingProof(entry: JournalEntry, nowMs: number): JournalEntry {
   const isAwaited = entry.state === 'unknown' && isOwedLater(entry) && canBeProven(entry, nowMs)
   return isAwaited ? { ...entry, notes: { ...entry.notes, awaitsProof: true } } : entry
 }
