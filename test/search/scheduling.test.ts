@@ -351,6 +351,18 @@ test('start() spreads the searches of a backlog, to leave a rate limit to new sa
   for (const id of ids) await shop.expectEnd(COUNTED, { id })
 })
 
+test('a search that hangs does not keep resume() from a debit that has been paid', async () => {
+  const shop = await openWithBacklog({ driver: 'resume()', write: 'usage', client: { concurrency: 2 } }, listIds(30))
+  await shop.bill({ id: 'debit', write: 'charge', background: false, changes: { paymentMethod: 'debit' } })
+  expect((await shop.getEntry('debit')).state).toBe('accepted')
+  shop.api.rows.find(({ order }) => order === 'debit')!.status = 'paid'
+  shop.api.search = (rows, order) => (order === 'debit' ? searchExactly(rows, order) : new Promise(() => {}))
+
+  await shop.run((billing) => billing.resume())
+
+  expect((await shop.getEntry('debit')).state).toBe('succeeded')
+})
+
 describe('back-off', { tags: 'full' }, () => {
   const REQUESTS_PER_FAILED_SEARCH = 3
 
