@@ -10,7 +10,7 @@ export const GUIDE = 'docs/guides/mobile/offline-apps.md'
 /** The token is the user's name. Ada and Ben work for one organization, and Eve for another. */
 export const toScope = (user: string): string => `trips/${user === 'eve' ? 'org_9' : 'org_3'}/${user}/live`
 
-function authenticate(request: Request): string | undefined {
+export function authenticate(request: Request): string | undefined {
   const user = /^Bearer (\w+)$/.exec(request.headers.get('authorization') ?? '')?.[1]
   return user && toScope(user)
 }
@@ -33,6 +33,8 @@ export async function startTripsServer(edit?: (code: string) => string) {
   const repairTrip = await runBlock<Repair>(GUIDE, ['function bookTrip', 'repairTrip'], scope, 'repairTrip', edit)
 
   return {
+    app,
+    pool,
     createTables,
     select,
     serve: async (request: Request): Promise<Response> => await app.fetch(request),
