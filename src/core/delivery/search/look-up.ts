@@ -2,7 +2,9 @@
 import type { LookUpFinding } from '../../billing-api/billing-api.ts'
 import type { RefundCheckTiming } from '../../billing-api/dialect.ts'
 import type { JournalEntry } from '../../model/entry/entry.ts'
+import { mayGoOn } from '../../model/entry/proof.ts'
 import type { WriteContext } from '../context.ts'
+import { isOvertaken } from '../order/newer-writes.ts'
 import { Controls } from './controls.ts'
 import { readOwnRow } from './rows.ts'
 
@@ -25,11 +27,9 @@ export function lookUpEntry(
     : billingApi.lookUp(entry, refundCheck)
 }
 
-async function search(
-  { billingApi, journal }: WriteContext,
-  entry: JournalEntry,
-  controls: Controls,
-): Promise<LookUpFinding> {
+async function search(context: WriteContext, entry: JournalEntry, controls: Controls): Promise<LookUpFinding> {
+  const { billingApi, journal } = context
+
   // The controls go first. Otherwise an index could catch up between the entry's search and theirs.
   // Finding a success needs none, so the search goes on if the journal cannot list them. That was emitted as an event.
   const check = await controls.check(entry).catch(() => undefined)
@@ -42,5 +42,9 @@ async function search(
   if (own.found === 'unclear') return own.hasFailed ? { ...listing, ...own } : own
 
   const isProof = own.found === 'nothing' && check?.kind === 'passed'
-  return { source: 'look-up', atMs: requestedAtMs(), ...own, ...(isProof && { provenUntilMs: check.untilMs }) }
+  const proof = isProof && {
+    provenUntilMs: check.untilMs,
+    isOvertaken: mayGoOn(entry) && (await isOvertaken(context, entry)),
+  }
+  return { source: 'look-up', atMs: requestedAtMs(), ...own, ...proof }
 }

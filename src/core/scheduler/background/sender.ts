@@ -3,7 +3,7 @@ import type { DeliveryContext } from '../../delivery/context.ts'
 import type { DeliveryRegistry } from '../../delivery/delivery-registry.ts'
 import type { Lane } from '../../delivery/failure-kinds.ts'
 import type { DeliveryResult, WaitBudget } from '../../delivery/waiters.ts'
-import { getExpiryMs, isDeliverable, isSettledByResponse } from '../../model/entry/entry.ts'
+import { getExpiryMs, isDeliverable, isSettledByResponse, isStoppedWithoutResult } from '../../model/entry/entry.ts'
 import type { DeliverableEntry, JournalEntry } from '../../model/entry/entry.ts'
 import type { Clock } from '../../runtime.ts'
 import type { Activity } from './activity.ts'
@@ -91,6 +91,7 @@ export class Sender {
   addScanned(entry: DeliverableEntry, dueAtMs: number | undefined): boolean {
     const item = this.#queue.items.get(entry.key)
     this.#feedback.countOthersAttempt(entry, item)
+    this.#deliveries.order.groups.observe(entry)
     this.#queue.add(entry, this.#context.journal.clock.nowMs(), dueAtMs)
     return !item
   }
@@ -104,6 +105,7 @@ export class Sender {
     const { journal, throttle } = this.#context
     const { clock } = journal
     this.#queue.add(entry, clock.nowMs())
+    this.#deliveries.order.groups.observe(entry)
 
     // A new write asks for credentials even while they are missing, because the user may just have signed in.
     const canSend =
@@ -224,7 +226,7 @@ export class Sender {
       const before = known ?? (await journal.get(item.key))
       if (!before) return
       this.#feedback.countOthersAttempt(before, item)
-      if (!isDeliverable(before)) return
+      if (!isDeliverable(before)) return this.#deliveries.order.groups.observe(before)
 
       // Another client may have attempted the entry, and set a new backoff.
       const isDelayed = before.version > item.version && before.nextAttemptAtMs > clock.nowMs()
@@ -234,14 +236,17 @@ export class Sender {
 
       await this.#deliveries.waitUntilOpened(before)
       const beganAtMs = clock.nowMs()
-      const result = await this.#deliveries.getOrStart(before).join({ ...ONE_ATTEMPT, signal })
+      let isTurnUsed = false as boolean
+      const endsTurn = (earlier: JournalEntry): boolean =>
+        (isTurnUsed = cause !== 'urgent' && this.#countAsResult(earlier))
+      const result = await this.#deliveries.getOrStart(before, { endsTurn }).join({ ...ONE_ATTEMPT, signal })
 
       const { entry, hasSent } = result
       this.#requeue(entry, signal)
       if (!hasSent && entry.state === 'unknown') this.#listener.onExpired(entry, signal)
       // The delivery has recorded a success itself.
       if (hasSent && !isSettledByResponse(entry)) this.#feedback.recordResult(entry)
-      if (hasSent || !isDeliverable(entry)) return
+      if (hasSent || isTurnUsed || !isDeliverable(entry)) return
 
       this.#recordUnsent(result, beganAtMs)
       this.#postpone(item, getUnsentDelayMs(entry, result, clock), signal)
@@ -249,6 +254,20 @@ export class Sender {
       // The failure was emitted as an event.
       this.#postpone(item, cause === 'new' ? MIN_POLL_INTERVAL_MS : POLL_INTERVAL_MS, signal)
     }
+  }
+
+  /**
+   * In an outage, each write that is tried may be lost, or outlive its key. So a turn tries only one new write.
+   *
+   * @param earlier a write of the same group, which has just failed in this turn
+   * @returns whether that has used the turn
+   */
+  #countAsResult(earlier: JournalEntry): boolean {
+    const isNewDoubt = earlier.attemptsBegun === 1 && this.#context.throttle.isBackingOff('first')
+    if (!isNewDoubt && !isStoppedWithoutResult(earlier)) return false
+
+    this.#feedback.recordResult(earlier)
+    return true
   }
 
   #recordUnsent({ isHeld, lacksCredentials }: DeliveryResult, beganAtMs: number): void {
