@@ -7,21 +7,30 @@ import { DAY_MS } from '../../src/core/util/time.ts'
 interface Row {
   readonly id: string
   readonly ref: string
+  readonly customer?: string
+  readonly quantity?: number
   readonly status: 'succeeded' | 'declined'
 }
 
-export function describeSearchApi({ hasSearch = true } = {}): Dialect {
+interface Description extends Pick<ApiWrite, 'method'> {
+  readonly hasSearch?: boolean
+}
+
+export function describeSearchApi({ hasSearch = true, method }: Description = {}): Dialect {
   const route: ApiWrite = {
+    method,
     path: '/bill',
     lookUp: hasSearch ? '/bill?ref={operationId}' : undefined,
-    body: ({ amount, currency, paymentMethod, quantity }, { operationId }) => ({
+    body: ({ amount, currency, customer, paymentMethod, quantity }, { operationId }) => ({
       ref: operationId,
       amount,
       currency,
+      customer,
       paymentMethod,
       quantity,
     }),
-    read: ({ json }) => (json.status === 'declined' ? { status: 'rejected' } : { status: 'succeeded', id: json.id }),
+    read: ({ json: { id, status } }) =>
+      status === 'declined' ? { status: 'rejected' } : id && { status: 'succeeded', id },
   }
   return apiDialect({ name: 'shop', key: { header: 'Idempotency-Key' }, writes: { charge: route, usage: route } })
 }
@@ -36,6 +45,11 @@ export class SearchApi {
 
   listBilled(ref: string): Row[] {
     return this.#stored.map(({ row }) => row).filter((row) => row.ref === ref && row.status === 'succeeded')
+  }
+
+  /** A customer's quantities in the order of their arrival. A gauge bills the last. */
+  listValues(customer: string): number[] {
+    return this.#stored.filter(({ row }) => row.customer === customer).map(({ row }) => Number(row.quantity))
   }
 
   /** The search no longer gets new rows. */

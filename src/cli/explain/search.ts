@@ -20,7 +20,7 @@ const OBSTACLES: Readonly<Record<Exclude<SearchStatus['state'], WaitingSearch['s
 }
 
 const RESULTS: Readonly<Record<ProofResult, string>> = {
-  send: 'billonce sends the write again by itself',
+  send: 'billonce sends the write again by itself, unless it could overwrite a newer event of the same customer and meter. In that case, billonce rejects it and raises an alert, except for a meter in summedMeters',
   collect: "billonce can charge the invoice's present card and price by itself, unless the invoice is closed",
   cancel: 'billonce cancels the write, and does not send it again',
   reject: 'billonce rejects the write, and does not send it again by itself',

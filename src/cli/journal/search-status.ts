@@ -18,7 +18,10 @@ import { createGroupClient, resolveGroupFilter, toGroupId, withClient } from '..
 import type { Config } from '../input/config.ts'
 import type { Session } from '../session.ts'
 
-/** What an empty search does to the entry, if it counts. With `collect`, the invoice decides what is charged. */
+/**
+ * What an empty search does to the entry, if it counts. With `collect`, the invoice decides what is charged. With `send`,
+ * overtaken usage is rejected instead. That cannot be predicted, because a newer event may come at any time.
+ */
 export type ProofResult = 'send' | 'collect' | 'cancel' | 'reject'
 
 export type SearchStatus = { readonly state: ProofObstacle | 'no-earlier-success' } | WaitingSearch
