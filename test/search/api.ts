@@ -6,6 +6,7 @@ interface Body {
   readonly metadata?: { readonly invoice?: string }
   /** `bad…` is declined, `debit` stays `processing`, and `3ds` needs 3-D Secure. */
   readonly card?: string
+  readonly customer?: string
   readonly meter?: string
   readonly amount?: number
   readonly quantity?: number | string
@@ -74,6 +75,13 @@ export class SearchApi {
     return this.rows
       .filter((row) => getOrder(row) === order && row.account === account && row.status === 'paid')
       .map(({ amount, card, meter, path, quantity }) => `${card ?? meter ?? path} ${amount ?? quantity}`)
+  }
+
+  /** A customer's quantities in the order of their arrival. A gauge bills the last. */
+  listValues(customer: string | undefined, account: string): number[] {
+    return this.rows
+      .filter((row) => row.customer === customer && row.account === account)
+      .map(({ quantity }) => Number(quantity))
   }
 
   /** Replaces the search for one order, so that its controls are still found. */

@@ -44,6 +44,7 @@ export interface Sale {
   readonly scope?: string
   readonly write?: Write
   readonly meter?: string
+  readonly usage?: { readonly customer?: string | undefined; readonly quantity?: number }
   /** The fields in which the invoice, or the plain charge, differs from its last state. */
   readonly changes?: Partial<Invoice>
   readonly background?: boolean
@@ -161,7 +162,7 @@ export class Shop {
     const { id = ID, scope = SCOPE, write = this.#write, meter = 'exports', changes = {}, background } = sale
     const options = { operationId: id, background, ...sale.options }
 
-    if (write === 'usage') return billing.recordUsage({ meter, quantity: 3 }, options)
+    if (write === 'usage') return billing.recordUsage({ meter, quantity: 3, ...sale.usage }, options)
     if (write === 'credits') return billing.consumeCredits({ amount: 5 }, options)
     if (write === 'refund') return billing.write(refund, { amount: 5 }, options)
     if (write === 'charge')
