@@ -468,6 +468,7 @@ describe('a long history', () => {
   test.for([
     ['several pages', { before: 0, count: 600, gapMs: 1 }],
     ['a millisecond that the end of a page divides', { before: 400, count: 200, gapMs: 0 }],
+    ['a millisecond that has more than a page', { before: 0, count: 600, gapMs: 0 }],
   ] as const)('finds a newer write at the end of %s', { tags: 'full' }, async ([, { before, count, gapMs }]) => {
     const app = openApp('PUT')
     // The order within a millisecond is up to the journal, so this checks more than one customer.

@@ -4,6 +4,7 @@ import { acknowledgeAlert, findAlerts, reconcile, retryAll, retryOperation } fro
 import { meter } from 'billonce/meter'
 import { describe, expect, test } from 'vitest'
 import { HOUR_MS, MINUTE_MS } from '../../src/core/util/time.ts'
+import { interceptJournal } from '../core/delivery/fault-injection.ts'
 import { casesOfRun } from '../support/length.ts'
 import { virtualTime } from '../support/world.ts'
 import { searchExactly } from './api.ts'
@@ -121,6 +122,19 @@ describe('a gauge', () => {
     expect(listValues(shop)).toEqual([5, 8])
   })
 
+  test('keeps a value that another process sends after the search has queued the old one', async () => {
+    const shop = await open()
+    await shop.lose(seats(5))
+    await shop.endOutage()
+    await shop.sell()
+    await shop.run((billing) => reconcile(billing))
+
+    await shop.sell(seats(8))
+    await shop.wait(10 * MINUTE_MS)
+
+    expect(listValues(shop).at(-1)).toBe(8)
+  })
+
   test('finds an old value that has arrived, and raises no alert', async () => {
     const shop = await open()
     await shop.cutOff(seats(5))
@@ -177,6 +191,27 @@ describe('old usage is sent without a person', () => {
     await shop.loseAndRecover(seats(5))
 
     expect(listValues(shop)).toEqual([4, 5])
+  })
+
+  test('if a client closes while it looks for a newer event', async () => {
+    const shop = await open()
+    await shop.lose(seats(5, ID))
+    await shop.endOutage()
+    await shop.sell()
+    const journal = interceptJournal(shop.options.journal, async ({ method, args: [filter] }, run) => {
+      if (method === 'list' && 'createdFromMs' in Object(filter)) {
+        void billing.close({ withinMs: 1000 })
+        await new Promise((resolve) => setTimeout(resolve, 20))
+      }
+      return await run()
+    })
+    const billing = shop.openClient({ journal })
+    await runUntil(reconcile(billing))
+
+    await shop.wait(6 * HOUR_MS)
+    await shop.trade()
+
+    await shop.expectEnd({ billed: ['exports 5'] })
   })
 
   test('if the newer event is of another tenant', async () => {

@@ -2,9 +2,11 @@
  * Finds out whether a stopped write is *overtaken*: a newer write of its group, with another value, has been sent or is
  * still open. To send the old one again could overwrite that value. Sends nothing.
  */
+import { ClientClosedError } from '../../errors.ts'
 import type { Journal } from '../../journal/journal.ts'
 import { OPEN_STATES } from '../../model/entry/entry.ts'
 import type { JournalEntry } from '../../model/entry/entry.ts'
+import type { EntryEvent } from '../../model/entry/entry-event.ts'
 import { MINUTE_MS } from '../../util/time.ts'
 import type { WriteContext } from '../context.ts'
 import { getGroupId } from './group.ts'
@@ -28,7 +30,10 @@ interface Reading {
 /** A backlog's writes are checked one by one, so they share what has been read, for a minute. */
 const finders = new WeakMap<Journal, NewerWrites>()
 
-/** @throws {JournalUnavailableError} the journal could not be read */
+/**
+ * @throws {JournalUnavailableError} the journal could not be read
+ * @throws {ClientClosedError} the client was closed meanwhile
+ */
 export async function isOvertaken(context: WriteContext, entry: JournalEntry): Promise<boolean> {
   const { journal } = context
   const groupId = getGroupId(context, entry)
@@ -40,6 +45,19 @@ export async function isOvertaken(context: WriteContext, entry: JournalEntry): P
     void journal.clock.sleep(MINUTE_MS, journal.closing, 'idle').then(() => finders.delete(journal))
   }
   return await finder.hasNewer(entry, groupId)
+}
+
+/**
+ * A write that a search has released can wait long for its attempt, while another process sends a newer value.
+ *
+ * @returns the event that rejects it, if it is overtaken by now
+ */
+export async function recheckReleased(context: WriteContext, entry: JournalEntry): Promise<EntryEvent | undefined> {
+  if (!(await isOvertaken(context, entry))) return undefined
+
+  const atMs = context.journal.clock.nowMs()
+  const evidence = { source: 'look-up', found: 'nothing', conclusive: true, isOvertaken: true, atMs } as const
+  return { kind: 'evidence', evidence, treatAs: 'not-applied' }
 }
 
 /**
@@ -74,23 +92,23 @@ class NewerWrites {
     const reading = await this.#getReading(kind, calledAtMs)
 
     // Read on each time, because another process may have sent a newer write since the last check.
-    for (let isAtEnd = !journal.store.listSuccesses; ;) {
+    for (let isAtEnd = !journal.store.listSuccesses, limit = PAGE_SIZE; ;) {
       const newest = reading.newest.get(groupId)
       const otherAtMs = newest?.value === getValue(entry) ? newest.otherAtMs : newest?.atMs
       if ((otherAtMs ?? -Infinity) > calledAtMs || reading.successes > MAX_READ_SUCCESSES) return true
       if (isAtEnd) return false
 
       const filter = { ...journal.endpointScope, kind, atMs: reading.nextAtMs, side: 'later' } as const
-      const page = (await journal.step('list', async (store) => store.listSuccesses?.(filter, PAGE_SIZE))) ?? []
+      const page = (await journal.step('list', async (store) => store.listSuccesses?.(filter, limit))) ?? []
       for (const success of page) await this.#add(reading.newest, success)
 
-      // The next page repeats the last millisecond, which may have more successes, unless that has filled this one.
+      // The next page repeats the last millisecond, which may have more successes. If that has filled this page, it grows.
       const last = page.at(-1)
-      const lastAtMs = last?.state === 'succeeded' ? last.settledAtMs : filter.atMs
-      isAtEnd = lastAtMs === filter.atMs && page.length < PAGE_SIZE
-      if (isAtEnd) continue
-      reading.nextAtMs = lastAtMs > filter.atMs ? lastAtMs : lastAtMs + 1
-      reading.successes += page.length
+      if (last?.state === 'succeeded' && last.settledAtMs > filter.atMs) {
+        reading.nextAtMs = last.settledAtMs
+        reading.successes += page.length
+      } else if (page.length < limit) isAtEnd = true
+      else limit *= 2
     }
   }
 
@@ -108,7 +126,9 @@ class NewerWrites {
       await this.#add(newest, other)
 
     // A listing ends early when the client closes.
-    const reading = { fromMs, newest, nextAtMs: fromMs, successes: journal.closing.aborted ? Infinity : 0 }
+    if (journal.closing.aborted) throw new ClientClosedError('The client is closed. Nothing was stored or sent.')
+
+    const reading = { fromMs, newest, nextAtMs: fromMs, successes: 0 }
     this.#readings.set(kind, reading)
     return reading
   }

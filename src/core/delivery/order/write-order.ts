@@ -100,7 +100,7 @@ export class WriteOrder {
     const { clock, closing, owner } = this.journal
     const before = await this.journal.get(write.key)
     if (before) this.groups.observe(before)
-    if (!before || !isDeliverable(before)) return 'ended'
+    if (!before || !isDeliverable(before) || closing.aborted) return 'ended'
 
     // A device's user may leave at any moment, so the last value does not wait for a response.
     const last = before.attempts.at(-1)
