@@ -53,6 +53,7 @@ export async function flushWaiting(
   ): AsyncGenerator<JournalEntry> {
     for await (const entry of journal.listEntries(['pending', 'sending'])) {
       if (isStopped || journal.closing.aborted) return
+      if (!seenKeys.has(entry.key)) deliveries.order.groups.observe(entry)
       if (seenKeys.has(entry.key) || !isDeliverable(entry) || !(await isWanted(entry))) continue
 
       seenKeys.add(entry.key)

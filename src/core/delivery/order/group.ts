@@ -8,11 +8,11 @@ import type { WriteContext } from '../context.ts'
 
 /** @returns `undefined` if the entry belongs to no group */
 export function getGroupId({ billingApi }: WriteContext, entry: JournalEntry): string | undefined {
-  const { dialect, expected, kind, request, subject, window } = entry
+  const { dialect, expected, kind, request, subject } = entry
   const { summedMeters } = billingApi.settings
   const isUsage = kind === 'usage'
 
-  const isCounterSum = window.names === 'unique'
+  const isCounterSum = entry.window.names === 'unique'
   if (isUsage && (isCounterSum || summedMeters === 'all' || summedMeters?.includes(subject ?? ''))) return undefined
 
   // Usage that names no customer may belong to many. A device's user may leave while an event waits.

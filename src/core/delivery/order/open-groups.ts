@@ -1,5 +1,6 @@
 /** Remembers the open writes of each group that this client has seen. It is only in memory, and may be out of date. */
 import { runDetached } from '#async-context'
+import { raceDeadline } from '../../async.ts'
 import { isDeliverable } from '../../model/entry/entry.ts'
 import type { JournalEntry } from '../../model/entry/entry.ts'
 import { DAY_MS, HOUR_MS } from '../../util/time.ts'
@@ -10,12 +11,16 @@ import { getGroupId } from './group.ts'
 const MAX_GROUP_SIZE = 50
 /** The rest of a longer backlog is left to the scan. */
 const MAX_READ_ENTRIES = 10_000
+/** After this long, new writes no longer wait for a journal that is still listing. */
+const MAX_READ_MS = 3000
 
 export interface OpenWrite {
   readonly key: string
   readonly namedAtMs: number
-  /** The server has taken a newer write right after this one failed. It may be a bad one, so nothing waits for it again. */
+  /** Nothing waits for it again. It has left the journal, or has failed just before the server took a newer write. */
   isPassed?: boolean
+  /** When its own wait has ended, in wall time. A call stores its attempt before that wait, and sends it afterwards. */
+  waitedUntilMs?: number
 }
 
 export interface Group {
@@ -90,8 +95,10 @@ export class OpenGroups {
       this.reading = undefined
       return 'ended'
     }
+    const { clock } = this.#context.journal
+    const reading = runDetached(() => this.#read(entry))
     // A failure was emitted as an event.
-    this.reading = runDetached(() => this.#read(entry)).then(end, end)
+    this.reading = raceDeadline(clock, reading, clock.monotonicMs() + MAX_READ_MS).then(end, end)
   }
 
   async #read({ key }: JournalEntry): Promise<void> {

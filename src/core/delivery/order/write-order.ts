@@ -20,6 +20,7 @@ import type { Group, OpenWrite } from './open-groups.ts'
 const MAX_WAIT_MS = 3000
 /** Requests that begin this far apart seldom overtake each other. It is the wait of a caller who may leave at any time. */
 const HEAD_START_MS = 200
+const CANCEL_GRACE_MS = 100
 /** Earlier writes that still hang after their wait do not count toward `concurrency`. With this many, nothing waits. */
 const MAX_HANGING = 8
 /** How long `close()` lets a write get its credentials and store its attempt, after its wait. */
@@ -42,6 +43,8 @@ export class WriteOrder {
   readonly waits: Set<OrderWait> = new Set()
   /** How long all waits have taken together. */
   waitedMs = 0
+  /** Whether the last write of any group has stopped without a result, as each does behind a broken gateway. */
+  areWritesStopping = false
   /** Set by `close()`: when all waits end, in monotonic time. */
   endsAtMs: number = Infinity
   /** Since when each earlier write has been awaited, in monotonic time, oldest first. */
@@ -65,9 +68,9 @@ export class WriteOrder {
     return groupId === undefined ? undefined : new OrderWait(this, groupId, waiters)
   }
 
-  /** Call it when `close()` begins. The waits get a tenth of its time. */
-  shortenWaits(withinMs: number): void {
-    const endsAtMs = this.journal.clock.monotonicMs() + Math.min(MAX_WAIT_MS, withinMs / 10)
+  /** Call it when `close()` begins. All waits then end within `ms`. */
+  shortenWaits(ms: number): void {
+    const endsAtMs = this.journal.clock.monotonicMs() + Math.min(MAX_WAIT_MS, ms)
     this.endsAtMs = Math.min(this.endsAtMs, endsAtMs)
     for (const wait of this.waits) wait.interrupt()
   }
@@ -100,15 +103,22 @@ export class WriteOrder {
     const { clock, closing, owner } = this.journal
     const before = await this.journal.get(write.key)
     if (before) this.groups.observe(before)
-    if (!before || !isDeliverable(before) || closing.aborted) return 'ended'
+    else write.isPassed = true
+    if (!before || !isDeliverable(before)) return 'ended'
 
     // A device's user may leave at any moment, so the last value does not wait for a response.
     const last = before.attempts.at(-1)
     if (isDevice() && last && !last.result && before.claim?.owner === owner) {
-      const leftMs = Math.min(HEAD_START_MS, last.beganAtMs + HEAD_START_MS - clock.nowMs())
+      const sentAtMs = Math.max(last.beganAtMs, write.waitedUntilMs ?? 0)
+      const leftMs = Math.min(HEAD_START_MS, sentAtMs + HEAD_START_MS - clock.nowMs())
       if (leftMs > 0) await clock.sleep(leftMs, closing)
       return 'ended'
     }
+
+    // A caller who has just got `deferred` may be canceling the write, which fails once it is in flight.
+    const graceMs = before.state === 'pending' ? (last?.endedAtMs ?? 0) + CANCEL_GRACE_MS - clock.nowMs() : 0
+    if (graceMs > 0) await clock.sleep(Math.min(graceMs, CANCEL_GRACE_MS), closing)
+    if (closing.aborted) return 'ended'
 
     if (!this.#awaited.has(write.key)) this.#awaited.set(write.key, clock.monotonicMs())
     const { entry, hasSent } = await this.#attemptOnce(before).finally(() => this.#awaited.delete(write.key))
@@ -174,6 +184,7 @@ export class OrderWait {
   /** Call it when the delivery has ended. */
   end(entry: JournalEntry): void {
     if (this.#obstacle && isSettledByResponse(entry)) this.#obstacle.write.isPassed = true
+    if (!isDeliverable(entry) && entry.attemptsBegun > 0) this.#order.areWritesStopping = isStoppedWithoutResult(entry)
     this.#order.groups.observe(entry)
     this.markSent()
   }
@@ -182,7 +193,8 @@ export class OrderWait {
   #listEarlier(entry: JournalEntry): OpenWrite[] {
     const writes = this.#order.groups.find(this.#groupId)?.writes ?? []
     const last = writes.at(-1)
-    if (!last) return []
+    // The schedulers hold their backlog back while writes are stopping, and calls must not feed it into that outage.
+    if (!last || (this.#order.areWritesStopping && this.#waiters.hasCall)) return []
 
     const isNewCall = this.#waiters.hasCall && writes.every(({ key }) => key !== entry.key)
     const isNewest = isNewCall ? last.namedAtMs <= entry.namedAtMs : last.key === entry.key
@@ -192,17 +204,25 @@ export class OrderWait {
   async #sendEach(entry: JournalEntry): Promise<Obstacle | undefined> {
     const order = this.#order
     const { groups } = order
-    if (groups.reading) await this.#waitFor(groups.reading, entry)
+    if (groups.reading) {
+      groups.observe(entry)
+      await this.#waitFor(groups.reading, entry)
+    }
 
     const earlier = this.#listEarlier(entry)
     if (earlier.length === 0) return undefined
 
-    // A call joins its group only now. Otherwise all calls behind one write would be released together, and race.
+    // A call joins its group once it waits. Otherwise all calls behind one write would be released together, and race.
     groups.observe(entry)
     const group = groups.find(this.#groupId) as Group
+    const own = group.writes.at(-1) as OpenWrite
     let isNewest = true as boolean
-    group.onNewer = () => {
+    const stopWaiting = (): void => {
       group.onNewer = undefined
+      own.waitedUntilMs = order.journal.clock.nowMs()
+    }
+    group.onNewer = () => {
+      stopWaiting()
       isNewest = false
       this.#untilMs = 0
       this.interrupt()
@@ -219,7 +239,7 @@ export class OrderWait {
       }
       return undefined
     } finally {
-      if (isNewest) group.onNewer = undefined
+      if (isNewest) stopWaiting()
     }
   }
 

@@ -1,9 +1,9 @@
 /** In a page or an app, only PUT and PATCH writes are ordered, and the user may leave at any time. */
 import type { BillingClient } from 'billonce'
-import { delay } from 'billonce/testing'
+import { delay, stall } from 'billonce/testing'
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
 import { advanceTime, BASE_URL, SCOPE, settled, virtualTime } from '../../../support/world.ts'
-import { call, forValues, putSeats, setUpOrder } from './set-up.ts'
+import { call, forValues, putSeats, setUpOrder, sleep } from './set-up.ts'
 
 virtualTime()
 beforeEach(() => void vi.stubGlobal('location', new URL(BASE_URL)).stubGlobal('navigator', { onLine: true }))
@@ -57,6 +57,20 @@ test.each([
   ])
 })
 
+test('a call that has waited gets its head start too', async () => {
+  const { faults, leaveOpen, listRequests, put } = openPage()
+  await leaveOpen([1], put)
+  faults.add(delay(2000))
+
+  await settled(Promise.all([put(2), sleep(500).then(() => put(3))]))
+
+  expect(listRequests()).toEqual([
+    [1, 0],
+    [2, 500],
+    [3, 700],
+  ])
+})
+
 describe('close()', () => {
   /** Only a page without Node's version is a real device, and not a DOM emulation. */
   async function signOut(billing: BillingClient): Promise<void> {
@@ -92,6 +106,21 @@ describe('close()', () => {
     ])
   })
 
+  test('waits half of its three seconds for a write that hangs', async () => {
+    const { billing, faults, leaveOpen, listBilled, listRequests, put, queuePut } = openPage()
+    await leaveOpen([1], put)
+    faults.add(stall({ ...forValues(1), afterEffect: false }))
+    await queuePut(2)
+
+    await signOut(billing)
+
+    expect(listRequests()).toEqual([
+      [1, 0],
+      [2, 1500],
+    ])
+    expect(listBilled()).toEqual([2])
+  })
+
   test('sends the newest of the writes that were made offline last', async () => {
     const { billing, faults, listBilled, queuePut } = openPage()
     Object.assign(navigator, { onLine: false })
@@ -105,5 +134,17 @@ describe('close()', () => {
     await signOut(billing)
 
     expect(listBilled()).toEqual([1, 2, 3])
+  })
+
+  test('sends the newest write last right after a relaunch', async () => {
+    const { anotherClient, faults, leaveOpen, listBilled, put } = openPage()
+    await leaveOpen([1, 2], put)
+    faults.add(delay(150, forValues(1)))
+    const relaunched = anotherClient()
+    relaunched.start()
+
+    await signOut(relaunched)
+
+    expect(listBilled()).toEqual([1, 2])
   })
 })

@@ -103,6 +103,32 @@ describe('after a restart', () => {
     expect(listRequests()).toEqual([[2, 0]])
   })
 
+  test('a listing that hangs delays only the writes of its first three seconds', async () => {
+    const { billing, listRequests, startRecording } = setUpWithListings(() => sleep(50_000))
+    billing.start()
+    await advanceTime(1000)
+    startRecording()
+
+    await settled(Promise.all([call(billing, 1), sleep(5000).then(() => call(billing, 2))]))
+
+    expect(listRequests()).toEqual([
+      [1, 3000],
+      [2, 5000],
+    ])
+  })
+
+  test('calls that wait for the read are not released together', async () => {
+    const { billing, listRequests, startRecording } = setUpWithListings(() => sleep(500))
+    billing.start()
+    await advanceTime(1000)
+    startRecording()
+
+    await settled(Promise.all([call(billing, 1), sleep(300).then(() => call(billing, 2))]))
+
+    const [firstAtMs = NaN, secondAtMs = NaN] = listRequests().map(([, atMs]) => atMs)
+    expect(secondAtMs - firstAtMs).toBeGreaterThanOrEqual(100)
+  })
+
   test("the read does not make the client's own calls wait for each other", async () => {
     const { billing, listRequests } = setUpOrder()
     const first = call(billing, 1)

@@ -399,6 +399,29 @@ describe('calls', () => {
     ])
   })
 
+  test('send no earlier writes while writes stop without a result', async () => {
+    const { billing, faults, leaveOpen, listSent } = setUpOrder()
+    await leaveOpen([1])
+    faults.add(status(200, { times: 2, body: { message: 'Maintenance' } }))
+
+    await settled(call(billing, 2, { customer: 'cus_2' }))
+    await settled(call(billing, 3))
+    await settled(call(billing, 4, { customer: 'cus_2' }))
+    await settled(call(billing, 5))
+
+    expect(listSent()).toEqual([2, 3, 4, 1, 5])
+  })
+
+  test('leave an earlier caller time to cancel a write that was just deferred', async () => {
+    const { billing, faults, listBilled } = setUpOrder()
+    faults.add(status(429, { times: 1 }))
+    const { key } = await settled(call(billing, 1))
+
+    await settled(Promise.all([call(billing, 2), sleep(50).then(() => billing.cancel({ key }))]))
+
+    expect(listBilled()).toEqual([2])
+  })
+
   test('leave their write unsent if the signal fires during the wait', async () => {
     const { billing, leaveOpen, listBilled, listSent } = setUpOrder()
     await leaveOpen([1, 2])
