@@ -2,6 +2,7 @@
  * What it costs and gains that a customer's newest event arrives last, beside the previous release. It runs in virtual time.
  * The first table has meters that may only add up, and the second has meters that keep their last value.
  */
+import assert from 'node:assert/strict'
 import type { BillingClient } from 'billonce'
 import { MINUTE_MS } from '../src/core/util/time.ts'
 import { play, sleep } from './order-world.ts'
@@ -202,6 +203,7 @@ async function compare(histories: Record<string, History>, measure: (worlds: Wor
     for (const library of libraries) {
       const worlds: World[] = []
       for (let seed = 1; seed <= SEEDS; seed += 1) worlds.push(await play(library, seed, history))
+      for (const { open } of worlds) assert.deepEqual([...open.keys()], name.includes('always gets') ? [3] : [], name)
       row.push(...measure(worlds))
     }
     rows.push(row)
@@ -215,7 +217,6 @@ const sum = (worlds: World[], count: (world: World) => number): number =>
 const costs = await compare(COSTS, (worlds) => [
   sum(worlds, ({ waitsMs }) => Math.max(...waitsMs)) / SEEDS / 1000,
   sum(worlds, ({ requests }) => requests) / SEEDS,
-  String(sum(worlds, ({ open }) => open.size)),
 ])
 const gains = await compare(GAINS, (worlds) => [
   `${sum(worlds, ({ wrong }) => wrong)} of ${sum(worlds, ({ customers }) => customers)}`,
@@ -232,7 +233,7 @@ report({
   tables: [
     {
       title: `The cost, as the mean of ${SEEDS} seeds`,
-      head: listHead('longest wait (s)', 'requests', 'unbilled'),
+      head: listHead('longest wait (s)', 'requests'),
       rows: costs,
     },
     { title: `Wrong last values in ${SEEDS} seeds`, head: listHead('wrong', 'longest wait (s)'), rows: gains },
