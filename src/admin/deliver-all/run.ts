@@ -5,7 +5,7 @@ import { ClientClosedError, JournalUnavailableError } from '../../core/errors.ts
 import type { JournalFault } from '../../core/errors.ts'
 import type { JournalEntry } from '../../core/model/entry/entry.ts'
 import { retryUntilDone } from '../../core/retry.ts'
-import type { Tenants } from '../../core/tenants/tenants.ts'
+import type { Tenants } from '../../tenants/tenants.ts'
 import { writeLog } from '../../core/util/logger.ts'
 import { assertKnownOptions } from '../../core/util/option-readers.ts'
 import { MINUTE_MS } from '../../core/util/time.ts'
