@@ -67,6 +67,8 @@ test('a waiting charge whose invoice drops to 0 raises an alert until that is cl
 
   await expect(shop.job()).rejects.toThrow('close it yourself')
   expect(await shop.listAlerts()).toEqual(['undelivered zero-amount'])
+  expect(shop.logs.join()).toMatch(/invoices is not finished .* Its amount is not above 0, so close it/)
+  expect(shop.logs.join()).not.toMatch(/Conflict|failed/)
 
   shop.update({ status: 'paid' })
   await shop.work()

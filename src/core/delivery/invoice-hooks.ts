@@ -12,15 +12,21 @@ export interface InvoiceSettings {
   readonly createHooks: (getClient: () => object) => InvoiceHooks
 }
 
+/** Nothing has failed, but an invoice is still open, and nothing will charge it until a person or a job acts. */
+export interface Reminder {
+  /** Tells the reader of the log what to do. */
+  readonly message: string
+}
+
 export interface InvoiceHooks extends Pick<InvoiceSettings, 'isInvoice'> {
   /** Rejects if a new charge that does not come from `collect` would be taken for an invoice that does not exist. */
   assertFound(operationId: string): Promise<void>
   /** Takes the place of the option `isOwed`. */
   isOwed(charge: DeliverableEntry): Promise<boolean>
-  /** Takes the place of `onSettled.charge`. If it rejects, it runs again. */
-  settle(charge: JournalEntry): Promise<void>
+  /** Takes the place of `onSettled.charge`. If it rejects or returns a reminder, it stays due and runs again. */
+  settle(charge: JournalEntry): Promise<Reminder | undefined>
   /**
-   * Gets every write that a response has just left `accepted`. Never rejects.
+   * Gets every purchase that a response has just left `accepted`. Never rejects.
    *
    * @returns the entry as it is stored afterwards
    */
