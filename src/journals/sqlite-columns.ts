@@ -7,7 +7,7 @@ import type { SuccessFilter } from '../core/journal/store.ts'
 import { buildFlaggedConditions, PAID_STATES } from './flagged.ts'
 import type { FlaggedConditions } from './flagged.ts'
 
-/** The columns from which an entry is read, in the order of `Stored` in sqlite/protocol.ts. */
+/** The columns from which an entry is read, in the order of `StoredRow` in sqlite/protocol.ts. */
 export const STORED_COLUMNS: readonly string[] = [
   'entry',
   'endpoint',

@@ -35,7 +35,8 @@ export function readLocation(named?: string): JournalLocation {
   const read = isNamed ? readPath(text, field) : DEFAULT_PATH
   const path = typeof read === 'string' && address === undefined ? toAbsolutePath(read) : undefined
 
-  // 0.1.0 took quotes, `~` and URLs for folder names. Without that journal's entries, a repeated call could bill again.
+  // A journal may exist where the value's quotes, `~` or URL count as folder names. Without that journal's entries, a
+  // repeated call could bill again.
   const exists = (file: string): boolean => loadBuiltin('node:fs')?.existsSync(file) === true
   const literal = toAbsolutePath(raw)
   if (raw !== '' && literal !== path && exists(literal)) {
