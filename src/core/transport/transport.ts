@@ -1,4 +1,4 @@
-/** The layer below ky: passes a request to `fetch`, and reports the moment at which it is sent. */
+/** The last step of an exchange: passes a request to `fetch`, and reports the moment at which it is sent. */
 import { fetchWithLazyBody } from '#lazy-body'
 
 /**
@@ -6,8 +6,8 @@ import { fetchWithLazyBody } from '#lazy-body'
  *
  * @param maySend called just before the first byte is sent. If it returns `false`, nothing is sent and the promise
  *   rejects. A rejection without this call counts as proof that nothing was sent, so every code path has to call it
- * @param mayBeBare allows a partial `Response`, with only what `readResponse` uses and what ky needs for a request that
- *   it does not retry. A wrapper that uses more, or gives the response to the application, must not pass this flag on
+ * @param mayBeBare allows a partial `Response`, with only what `readResponse` uses. A wrapper that uses more, or gives
+ *   the response to the application, must not pass this flag on
  */
 export type Transport = (
   input: string | URL | Request,

@@ -8,6 +8,7 @@ import { startServer } from 'billonce/testing/server'
 import { describe, expect, onTestFinished, test, vi } from 'vitest'
 import { createRuntime } from '../../../src/core/runtime.ts'
 import { send } from '../../../src/core/transport/exchange.ts'
+import { requestWithKy } from '../../../src/core/transport/ky.ts'
 import type { Transport } from '../../../src/core/transport/transport.ts'
 import { advanceTime, BASE_URL, coffee, listAllEntries, settled, setUp, virtualTime } from '../../support/world.ts'
 import { expectIdenticalRequests } from '../delivery/fault-injection.ts'
@@ -128,6 +129,7 @@ describe('in virtual time', () => {
     const context = {
       closing: new AbortController().signal,
       inFlight: new Set<() => void>(),
+      requester: requestWithKy,
       runtime: { ...createRuntime(), transport },
       baseUrl: BASE_URL,
       timeoutMs: 1000,

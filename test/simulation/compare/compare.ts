@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'
 import { copyTree } from '../../support/files.ts'
 import { loadBundled, loadPackage } from '../../support/load-bundled.ts'
+import { linkOldKy } from '../../support/releases.ts'
 import { generatePlan } from '../liveness/plan.ts'
 import { listScenarios } from './scenarios.ts'
 
@@ -54,12 +55,13 @@ export function describeDifference(before: readonly string[], after: readonly st
   return [...context, `- ${before[index] ?? '(end)'}`, `+ ${after[index] ?? '(end)'}`].join('\n')
 }
 
-/** Both sides use the simulation and the dependencies of the working tree, so only the library differs. */
+/** Both sides use the simulation and the dependencies of the working tree, so only the library and its ky differ. */
 async function loadCommit(commit: string): Promise<Tracer> {
   const input = execFileSync('git', ['archive', commit, 'package.json', 'src'], { cwd: ROOT, maxBuffer: 2 ** 26 })
 
   const write = (folder: string): void => {
     execFileSync('tar', ['-x', '-C', folder], { input })
+    linkOldKy(folder)
     for (const path of ['test/simulation', 'test/support/seeded.ts']) copyTree(join(ROOT, path), join(folder, path))
   }
   return await loadPackage<Tracer>(write, [TRACER])
