@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'
 import { repositoryRoot } from './bundle.ts'
 
-/** Vercel and Lambda start Node with this flag. */
+/** Turns off `require` of ES modules, as Vercel does. */
 export const NO_REQUIRE_ESM = '--no-experimental-require-module'
 
 /** A CommonJS module whose `charge()` resolves with `CHARGED_ONCE`. */
