@@ -3,9 +3,10 @@ import { readFileSync } from 'node:fs'
 import { brotliCompressSync } from 'node:zlib'
 import { build } from 'esbuild'
 
-for (const { name, path, import: names, limit } of JSON.parse(readFileSync('.size-limit.json', 'utf8'))) {
+for (const { name, imports, limit } of JSON.parse(readFileSync('.size-limit.json', 'utf8'))) {
+  const lines = Object.entries(imports).map(([from, names]) => `export { ${names.join(', ')} } from '${from}'`)
   const { outputFiles } = await build({
-    stdin: { contents: `export ${names} from './${path}'`, resolveDir: '.' },
+    stdin: { contents: lines.join('\n'), resolveDir: '.' },
     bundle: true,
     external: ['react'],
     minify: true,

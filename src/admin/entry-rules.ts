@@ -2,8 +2,7 @@
  * The rules that differ for the entries of an add-on. No other file imports `stripe/`. The import is static,
  * because a monitor must find these entries' alerts without ever loading `billonce/stripe`.
  */
-import { listStripeProblems } from './stripe/problems.ts'
-import { findStripePayment, hasAttemptLog, isSentByStripePayments } from './stripe/rules.ts'
+import { findStripePayment, hasAttemptLog, isSentByStripePayments, listStripeProblems } from '#stripe-rules'
 import { readRequestedAmounts } from '../core/model/entry/amounts.ts'
 import type { Amounts } from '../core/model/entry/amounts.ts'
 import { isCheckoutTry } from '../core/model/entry/checkout-try.ts'
@@ -11,7 +10,7 @@ import type { JournalEntry } from '../core/model/entry/entry.ts'
 import { listWriteProblems } from './write-problems.ts'
 import type { Problem } from './write-problems.ts'
 
-export { assertTakesEvidence, canLookUp, canPruneBody, isListed, prepareAcknowledgment } from './stripe/rules.ts'
+export { assertTakesEvidence, canLookUp, canPruneBody, isListed, prepareAcknowledgment } from '#stripe-rules'
 
 /** Lists the problems that an entry's state shows, which leaves out those of `onSettled`. */
 export function listStateProblems(entry: JournalEntry, revisions: readonly JournalEntry[]): readonly Problem[] {

@@ -16,6 +16,8 @@ import { getRefundFacts, isRefundEntry } from '../../addons/stripe/refund/state.
 import { isRenewalEntry, isSweepEntry, isTrackedEntry } from '../../addons/stripe/renewals/state.ts'
 import { isWaitingGrantEntry } from '../../addons/stripe/renewals/waiting-grant-state.ts'
 
+export { listStripeProblems } from './problems.ts'
+
 /** Omits Stripe's internal records and other scopes' objects. An alert can name the sweep, so a search finds that. */
 export function isListed(entry: JournalEntry, { keyPrefix, kind, operationId }: ListFilter): boolean {
   if (isSweepEntry(entry)) return (keyPrefix ?? operationId) !== undefined

@@ -9,42 +9,17 @@
  * Each message is logged once per process, and contains no URL, ID, credentials or body. A faulty `credentials` or
  * `read` function is logged where it is called, in billing-api/credentials.ts and billing-api/dialects/api-response.ts.
  */
-import type { Journal } from '../journal/journal.ts'
-import type { Cursor, OpenCount } from '../journal/store.ts'
-import { SET_OLD_ENDPOINT } from '../model/outcome/advice.ts'
-import { isSettledByResponse } from '../model/entry/entry.ts'
-import { mayGoOn } from '../model/entry/proof.ts'
-import type { Acknowledgment, Attempt, JournalEntry } from '../model/entry/entry.ts'
-import { explainReceipt, findMismatches } from '../model/outcome/receipt-hints.ts'
-import type { AttemptResponse } from '../model/response/response.ts'
-import type { Classification } from '../model/response/classification.ts'
-import { warnOnce } from '../util/warn-once.ts'
-import { isDevice } from '../device.ts'
-
-interface Warning {
-  readonly when: 'always' | 'new-client' | 'new-endpoint'
-  readonly message: string
-}
-
-interface EndedAttempt {
-  /** The entry with the result of the attempt. */
-  readonly entry: JournalEntry
-  readonly response: AttemptResponse
-  readonly classification: Classification
-  /** Whether a caller is waiting, who gets the outcome and its hint. */
-  readonly hasCall: boolean
-  readonly hasFixedCredentials: boolean
-  /** Returns the hint for an entry that will be retried. */
-  readonly explain: () => string | undefined
-}
-
-const SEE_MANUAL = 'See billonce/docs/troubleshooting.md.'
-const CHECK_PATH = "Check baseUrl: the write's path is appended to it, so a /v1 can be doubled."
-const OLD_URL_STAYS = 'Unless endpoint is set, stored writes stay with their old URL.'
-
-/** https://nodejs.org/api/tls.html#x509-certificate-error-codes */
-const UNTRUSTED_CERTIFICATE_CODE = /SELF_SIGNED_CERT|^UNABLE_TO_(GET_ISSUER_CERT|VERIFY_LEAF_SIGNATURE)/
-const WRONG_SERVER_CODE = /^(ECONNREFUSED|ENOTFOUND|EPROTO)$|^(ERR_SSL|ERR_TLS|CERT)_/
+import { findCredentialsWarning, findServerWarning, warnOfUnknown } from '#server-warnings'
+import type { Journal } from '../../journal/journal.ts'
+import type { Cursor, OpenCount } from '../../journal/store.ts'
+import { SET_OLD_ENDPOINT } from '../../model/outcome/advice.ts'
+import { isSettledByResponse } from '../../model/entry/entry.ts'
+import type { JournalEntry } from '../../model/entry/entry.ts'
+import { explainReceipt, findMismatches } from '../../model/outcome/receipt-hints.ts'
+import { warnOnce } from '../../util/warn-once.ts'
+import { isDevice } from '../../device.ts'
+import { CHECK_PATH, OLD_URL_STAYS, RUN_ALERTS, SEE_MANUAL } from './warning.ts'
+import type { EndedAttempt, Warning } from './warning.ts'
 
 /**
  * Remembers whether a client's set-up has worked. The short-lived clients of tenants and of workerd's requests share one
@@ -113,18 +88,8 @@ export function warnIfStopped(entry: JournalEntry, { hasCall }: { hasCall: boole
     warnOnce(
       `a write was not sent, because its event is older than the journal. \`billonce alerts\` or findAlerts lists it. If no lost journal has billed it, ${isUnsentWithoutKey ? 'record "not applied" as evidence, then call retryOperation' : "call retryAll(billing, { reason: 'unknown', by, why, notSentElsewhere: true })"}. ${SEE_MANUAL}`,
     )
-  // The command line cannot read a device's journal. A look-up usually settles `already-exists` at once.
-  else if (
-    !hasCall &&
-    !isDevice() &&
-    entry.reason !== 'already-exists' &&
-    !entry.notes?.acknowledged?.some(isAboutUnknown)
-  ) {
-    const next = mayGoOn(entry)
-      ? 'is sent again only if the search proves that it had no effect'
-      : 'will not be retried'
-    warnOnce(`a background write has ended as unknown (${entry.reason}), and ${next}. ${adviseOnAlerts()}`)
-  }
+  // The command line cannot read a device's journal.
+  else if (!hasCall && !isDevice()) warnOfUnknown(entry)
 }
 
 /**
@@ -132,13 +97,7 @@ export function warnIfStopped(entry: JournalEntry, { hasCall }: { hasCall: boole
  * The command line cannot read a device's journal.
  */
 function adviseOnAlerts(): string {
-  return isDevice()
-    ? 'findAlerts(billing, { olderThanMs: 0 }) lists it.'
-    : 'Run `billonce alerts --older-than 0s` for the next steps.'
-}
-
-function isAboutUnknown({ reason }: Acknowledgment): boolean {
-  return reason === 'unknown'
+  return isDevice() ? 'findAlerts(billing, { olderThanMs: 0 }) lists it.' : RUN_ALERTS
 }
 
 function findAttemptWarning(attempt: EndedAttempt): Warning | undefined {
@@ -178,46 +137,6 @@ function findPathWarning({ entry }: EndedAttempt): Warning | undefined {
 
   const message = `a write did not reach the billing API (${status}). ${CHECK_PATH} ${OLD_URL_STAYS} ${SEE_MANUAL}`
   return { when: 'new-client', message }
-}
-
-function findCredentialsWarning({ entry, hasFixedCredentials }: EndedAttempt): Warning | undefined {
-  const message =
-    'the server rejected credentials (401 or 403). Check the API key and its permissions, then call start() or resume() to send the waiting writes.'
-  if (!isUnauthorized(entry.attempts.at(-1))) return undefined
-  if (hasFixedCredentials) return { when: 'always', message }
-
-  // A function learns of an expired token from `previousStatus`, so each write may get one 401 before it is renewed.
-  return isUnauthorized(entry.attempts.at(-2)) ? { when: 'new-client', message } : undefined
-}
-
-function isUnauthorized({ status, why }: Partial<Attempt> = {}): boolean {
-  return why === 'unauthorized' && (status === 401 || status === 403)
-}
-
-/** The rules for an attempt without a clear result. */
-function findServerWarning({ entry, explain, hasCall, response }: EndedAttempt): Warning | undefined {
-  const { bodyFault, networkCode = '', status, why } = entry.attempts.at(-1) ?? {}
-  if (why === 'server-error') return undefined
-
-  if (UNTRUSTED_CERTIFICATE_CODE.test(networkCode)) {
-    const message = `the server's TLS certificate is not trusted (${networkCode}). If its issuer is your own, trust it with NODE_EXTRA_CA_CERTS, and restart.`
-    return { when: 'new-client', message }
-  }
-
-  if (WRONG_SERVER_CODE.test(networkCode)) return toWrongServerWarning(`no response (${networkCode})`)
-  if (response.kind === 'lost' || response.status >= 500) return undefined
-  if (response.isRedirect) return toWrongServerWarning('a redirect, which is never followed')
-  if (response.body.trimStart().startsWith('<')) return toWrongServerWarning('an HTML page')
-
-  // A 202, or JSON without an ID that is retried, can mean that the server is still working.
-  const isOwnFormat = bodyFault && bodyFault !== 'no-id' && status !== 202
-  if (!isOwnFormat || hasCall) return undefined
-  return { when: 'new-endpoint', message: `a background write is unknown. ${explain()} ${SEE_MANUAL}` }
-}
-
-function toWrongServerWarning(received: string): Warning {
-  const message = `a write got ${received}. Check the scheme, host and port of baseUrl, and that the billing API runs there. ${OLD_URL_STAYS} ${SEE_MANUAL}`
-  return { when: 'new-endpoint', message }
 }
 
 /** Reads the store directly, because a failed search harms no write, and must not emit `storage-fault`. */
