@@ -1,17 +1,17 @@
 // `npm test`: runs the Node tests that need only the packages of a plain `npm install`. Arguments go to vitest.
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
-import { requireSupportedNode, runNodeOrExit } from './supported-node.mjs'
+import './check-node.mjs'
+import { runNodeOrExit } from './run-node.mjs'
 
 const VITEST = 'node_modules/vitest/vitest.mjs'
 
-requireSupportedNode()
 if (!existsSync(VITEST)) runNodeOrExit('scripts/install.mjs', 'root')
 
 process.exitCode = await runTests(process.argv.slice(2))
 
 async function runTests(args) {
-  // A static import would end in a SyntaxError on an older Node, which has no `globSync`.
+  // A static import would throw before check-node.mjs runs, on an old Node that has no `globSync`.
   const { findTestsThatNeedTools } = await import('./needs-tools.mjs')
   const leftOut = findTestsThatNeedTools()
   const selection = [

@@ -12,6 +12,7 @@ import { copyTree } from '../support/files.ts'
 
 const ROOT_PACKAGES = Object.keys({ ...manifest.dependencies, ...manifest.devDependencies })
 const COPIED = [
+  'dev',
   'src',
   'scripts',
   'test/support',
@@ -154,38 +155,27 @@ test.each([
   expect(run(`${manifest.scripts.demo} --json`)).toMatchObject({ status, stdout, stderr })
 })
 
-describe.runIf(process.platform === 'linux' && process.arch === 'x64').each([
-  [`${manifest.scripts.test} test/plain.test.ts`, /Tests +1 passed/],
-  [`${manifest.scripts.demo} --json`, /^demo --json\n$/],
-])('%s on Node 20', (command, output) => {
-  function runOnOldNode(platform: string, lockedNode: string) {
+describe.each([
+  ['npm test', `${manifest.scripts.test} test/plain.test.ts`],
+  ['npm run demo', manifest.scripts.demo],
+  ['./dev', '/bin/bash dev demo'],
+])('%s', (_, command) => {
+  function runOnNode(version: string) {
     const { write, run } = setUp()
-    write(
-      'old.cjs',
-      `Object.defineProperty(process.versions, 'node', { value: '20.19.0' })
-      Object.defineProperty(process, 'platform', { value: '${platform}' })`,
-    )
-    write('node_modules/.bin/node', `#!/bin/sh\nexec '${process.execPath}' --require ./old.cjs "$@"`)
-    write('node_modules/.bin/npm', '#!/bin/sh\nif [ "$2" = --prefix ]; then mv download .ci; fi')
-    write('download/node/node_modules/.bin/node', `#!/bin/sh\nexec '${lockedNode}' "$@"`)
-    write('test/other.test.ts', PASSING_TEST)
+    write('version.cjs', `Object.defineProperty(process.versions, 'node', { value: '${version}' })`)
+    write('node_modules/.bin/node', `#!/bin/sh\nexec '${process.execPath}' --require ./version.cjs "$@"`)
+    write('node_modules/.bin/npm', '#!/bin/sh')
 
     return run(command)
   }
 
-  test('installs the locked Node, and runs it with the same arguments', () => {
-    expect(runOnOldNode('linux', process.execPath)).toMatchObject({
-      status: 0,
-      stdout: expect.stringMatching(output),
-      stderr: expect.stringContaining('locked in .ci/node'),
-    })
+  test.each(['20.19.0', '26.3.0'])('stops on Node %s, and names both versions', (version) => {
+    const stderr = expect.stringContaining(`Node 26.3.1 or newer, but this is Node ${version}.`)
+    expect(runOnNode(version)).toMatchObject({ status: 1, stdout: '', stderr })
   })
 
-  test.each([
-    ['is for another platform', 'darwin', process.execPath],
-    ['does not start', 'linux', 'false'],
-  ])('stops and names the version if the locked Node %s', (_, platform, lockedNode) => {
-    const stderr = expect.stringContaining('Node 26 or newer')
-    expect(runOnOldNode(platform, lockedNode)).toMatchObject({ status: 1, stdout: '', stderr })
+  test.each(['26.3.1', '26.10.0'])('runs on Node %s', (version) => {
+    const { status, stderr } = runOnNode(version)
+    expect(status, stderr).toBe(0)
   })
 })

@@ -150,7 +150,7 @@ describe.runIf(process.platform === 'linux')('./dev test without databases and b
       mkdirSync(dirname(join(cwd, path)), { recursive: true })
       writeFileSync(join(cwd, path), content, { mode: 0o755 })
     }
-    for (const path of ['dev', 'package.json', 'vitest.config.ts', 'scripts/summary.mjs', 'test/support'])
+    for (const path of ['dev', 'package.json', 'vitest.config.ts', 'scripts', 'test/support'])
       copyTree(join(repositoryRoot, path), join(cwd, path), {
         filter: (file) => !file.endsWith('.test.ts'),
       })
