@@ -4,8 +4,8 @@
  * A proxy retires a connection after some requests, nginx after 1,000
  * (https://nginx.org/en/docs/http/ngx_http_core_module.html#keepalive_requests). Over HTTP/2, that drops the writes
  * that are on their way. Each counts as an attempt that may have worked, so a decline of its retry ends as `unknown`.
- * undici's GOAWAY error does not prove "not sent", because Node 26.0 also gives it to processed requests. Over HTTP/1.1,
- * a connection carries one request at a time, and its last response announces the end.
+ * undici's GOAWAY error does not prove "not sent", because undici 8.0.2 also gives it to processed requests. Over
+ * HTTP/1.1, a connection carries one request at a time, and its last response announces the end.
  */
 import { DAY_MS } from '../util/time.ts'
 

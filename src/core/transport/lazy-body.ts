@@ -59,9 +59,7 @@ export function fetchWithLazyBody(
   // seventh of a request's CPU time.
   body.tee = () => [createLazyStream(() => new TextEncoder().encode(text), beforeSend), body]
 
-  // Node 26.0 turns a 401 to a streamed body into a network error, unless `credentials` is `omit`
-  // (https://github.com/nodejs/undici/issues/5018). Servers have no cookie jar, and explicit headers are still sent.
-  const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, credentials: 'omit', body, headers }
+  const late: RequestInit & { duplex: 'half' } = { duplex: 'half', ...init, body, headers }
   return globalThis.fetch(input, late)
 }
 

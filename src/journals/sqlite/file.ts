@@ -291,10 +291,7 @@ function openFile(settings: ThreadSettings, nowMs: number): OpenFile {
   const { path } = settings
   const sqlite = process.getBuiltinModule('node:sqlite') as typeof import('node:sqlite') | undefined
   if (sqlite === undefined)
-    throw threadError(
-      'unavailable',
-      'This Node has no node:sqlite. The SQLite journal needs Node 26 or later. Upgrade Node, or run your script with `npx node@26 script.mjs`.',
-    )
+    throw threadError('unavailable', 'This runtime has no node:sqlite. The SQLite journal needs Node 26.3.1 or later.')
 
   assertLocalFileSystem(settings)
   if (!existsSync(path)) createFile(sqlite.DatabaseSync, settings, nowMs)

@@ -249,7 +249,7 @@ function loadWorkerThreads(): Threads {
   const threads = loadBuiltin('node:worker_threads')
   if (threads) return threads
 
-  const message = 'The SQLite journal needs Node 26 or later. In a browser, use indexedDbJournal().'
+  const message = 'The SQLite journal needs Node 26.3.1 or later. In a browser, use indexedDbJournal().'
   throw markOpenFailure(new JournalUnavailableError(message, { fault: 'unavailable' }))
 }
 

@@ -20,8 +20,8 @@ const CONFIG = `
   }`
 
 test.runIf(process.platform === 'linux').for([
-  // The oldest versions of Node and undici that are supported. That `fetch` mishandles a 401 to a streamed body.
-  ['26.0', '7'],
+  // The oldest versions of Node and undici that are supported.
+  ['26.3.1', '7'],
   ['latest', 'latest'],
 ])('the transport tests pass on Node %s with undici %s', { tags: 'long', timeout: 900_000 }, async ([node, undici]) => {
   // The binary behind the npm package `node`. It needs no install script.
