@@ -11,6 +11,9 @@ import type { FakeApi } from 'billonce/testing'
 import { interceptJournal, MAX_LEASE_MS } from '../core/delivery/fault-injection.ts'
 import { advanceTime, BASE_URL, settled } from '../support/world.ts'
 
+/** A long number, because a short one could appear in a timestamp or duration by chance. */
+export const AMOUNT = 987_654_321_012
+
 /** Strings that must never appear in an event, span or metric. */
 export const SECRETS = [
   'token-secret',
@@ -30,11 +33,11 @@ export const SECRETS = [
   'card_declined',
   'The card was declined',
   'billing.test',
-  '4711',
+  String(AMOUNT),
 ]
 
 const charge = {
-  amount: 4711,
+  amount: AMOUNT,
   currency: 'eur',
   customer: 'cus_secret',
   paymentMethod: 'pm_secret',
@@ -92,7 +95,7 @@ export async function runEventScenario(
 
   // A duplicate, then a conflicting amount.
   await settled(first.charge(charge, name('lost')))
-  await settled(first.charge({ ...charge, amount: 4712, customer: 'cus_secret-2' }, name('lost')).catch(() => {}))
+  await settled(first.charge({ ...charge, amount: AMOUNT + 1, customer: 'cus_secret-2' }, name('lost')).catch(() => {}))
 
   // Both responses are lost. The process exits, and a second one resumes the charge.
   const withReceipt = (number: number) => ({ ...charge, description: `receipt-secret-${number}` })
@@ -115,7 +118,7 @@ export async function runEventScenario(
   const open = await settled(second.charge(withReceipt(2), name('evidence')))
   await advanceTime(48 * 3_600_000)
   await settled(second.resume())
-  const receipt = { id: 'ch_receipt-secret', amount: 4711, currency: 'eur' }
+  const receipt = { id: 'ch_receipt-secret', amount: AMOUNT, currency: 'eur' }
   await settled(recordEvidence(second, { key: open.key }, { source: 'webhook', found: 'applied', receipt }))
   const no = { found: 'not-applied', code: 'card_declined', message: 'message-secret' } as const
   await settled(recordEvidence(second, { key: open.key }, { source: 'webhook', ...no }))

@@ -3,7 +3,7 @@ import type { BillingEvent } from 'billonce'
 import { instrument } from 'billonce/opentelemetry'
 import { expect, test } from 'vitest'
 import { virtualTime } from '../support/world.ts'
-import { runEventScenario, SECRETS } from './event-scenario.ts'
+import { AMOUNT, runEventScenario, SECRETS } from './event-scenario.ts'
 import { createTelemetry } from '../telemetry/in-memory-sdk.ts'
 
 virtualTime()
@@ -58,9 +58,10 @@ test('leaks no secrets or personal data into events, spans or metrics', async ()
 
   // Confirm that the secrets were really sent. The ledger masks the credential as `[withheld]`.
   const sent = JSON.stringify(fakeApi.ledger.requests)
-  for (const secret of ['[withheld]', 'cus_secret', 'description-secret', 'metadata-secret', 'meter-secret', '4711']) {
+  for (const secret of ['[withheld]', 'cus_secret', 'description-secret', 'metadata-secret', 'meter-secret']) {
     expect(sent).toContain(secret)
   }
+  expect(sent).toContain(String(AMOUNT))
   expect(new Set(events.map(({ type }) => type)).size).toBeGreaterThanOrEqual(11)
   expect(spans.length).toBeGreaterThan(15)
   for (const [where, what] of Object.entries(told)) {

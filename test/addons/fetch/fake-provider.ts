@@ -91,7 +91,8 @@ export class FakeProvider {
       if (!saved.reply) this.onBusy()
       return saved.reply ? reply(saved.reply, of.replayed) : reply(busy)
     }
-    if (body.includes(String(TOO_MUCH))) return reply(refusal)
+    // Match the whole number, because the boundary of a multipart body has random digits.
+    if (new RegExp(`\\b${TOO_MUCH}\\b`).test(body)) return reply(refusal)
     const untilMs = Date.now() + of.hours * 3_600_000
     this.#saved.set(key, { untilMs })
     const id = `re_${this.effects.push(body)}`

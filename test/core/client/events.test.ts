@@ -221,7 +221,7 @@ test('errors and outcomes contain no credentials, and errors no body', async () 
   })
   const errors: unknown[] = []
   const keep = (error: unknown): void => void errors.push(error)
-  await settled(world.billing.charge({ ...private1, amount: 4711 }, order).catch(keep))
+  await settled(world.billing.charge({ ...private1, amount: 987_654_321_012 }, order).catch(keep))
   await settled(failing.charge(private1, order).catch(keep))
   await settled(world.billing.charge(private1, { ...order, signal: AbortSignal.abort('gone') }).catch(keep))
   await settled(world.billing.charge({ ...private1, amount: 0.5 }, { operationId: 'order-2' }).catch(keep))
@@ -230,7 +230,7 @@ test('errors and outcomes contain no credentials, and errors no body', async () 
   expect(errors).toHaveLength(5)
   for (const error of errors) {
     const text = `${String(error)} ${JSON.stringify(error)} ${(error as Error).stack}`
-    expect(text).not.toMatch(/secret-token|description-secret|4711|cus_1/)
+    expect(text).not.toMatch(/secret-token|description-secret|987654321012|cus_1/)
     expect(text).not.toMatch(/(?:not|nothing was) charged/i)
     expect(error).toMatchObject({ code: expect.stringMatching(/^ERR_/), sentByThisCall: false })
   }

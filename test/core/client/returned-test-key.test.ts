@@ -12,7 +12,7 @@ import { advanceTime, BASE_URL, coffee, settled, setUp, virtualTime } from '../.
 
 virtualTime()
 
-const TEST_KEY = 'sk_test_4711'
+const TEST_KEY = 'sk_test_hunter2'
 const order = { operationId: 'order-1' }
 
 let key = ''
@@ -43,7 +43,7 @@ test('holds a charge, and logs once how to cancel it, without the key', async ()
   })
   expect(fakeApi.ledger.requests).toEqual([])
   expect(warnings).toEqual([expect.stringMatching(/logged\/live.*billed.*live key.*billonce cancel/)])
-  expect(JSON.stringify([warnings, outcome])).not.toContain('4711')
+  expect(JSON.stringify([warnings, outcome])).not.toContain('hunter2')
 })
 
 test('bills the waiting writes once the function returns a live key, except those that were canceled', async () => {
@@ -106,8 +106,8 @@ test("sends no write of an SDK, and tells the SDK's caller why", async () => {
 })
 
 test.each([
-  ['checkoutCom', 'sk_sbox_4711'],
-  ['mollie', 'test_4711'],
+  ['checkoutCom', 'sk_sbox_hunter2'],
+  ['mollie', 'test_hunter2'],
 ] as const)('refuses a click at %s, and does not send it with the live key later', async (name, testKey) => {
   key = testKey
   const shop = openShopAt(name, { client: { scope: 'shop/live', credentials } })
@@ -118,7 +118,7 @@ test.each([
   await settled(shop.billing.resume())
   await shop.ask()
   expect(shop.provider.requests).toEqual([])
-  expect([shop.readLog(), ...shop.readWarnings()].join()).not.toContain('4711')
+  expect([shop.readLog(), ...shop.readWarnings()].join()).not.toContain('hunter2')
 })
 
 test.each(['known', 'unknown'])('does not look up a test payment that is %s to the journal', async (kind) => {
@@ -135,7 +135,7 @@ test.each(['known', 'unknown'])('does not look up a test payment that is %s to t
   const requestCount = provider.requests.length
 
   vi.stubEnv('NODE_ENV', 'production')
-  key = 'test_4711'
+  key = 'test_hunter2'
   await shop.ask()
   const response = await settled(webhook.handle(provider.createWebhook('https://shop.test/webhook')))
 

@@ -27,10 +27,10 @@ describe.each([
   test.each([undefined, 'production', 'staging'])('rejects a test key in a live scope with NODE_ENV=%s', (mode) => {
     vi.stubEnv('NODE_ENV', mode)
 
-    const start = () => create('shop/live', 'sk_test_4711')
+    const start = () => create('shop/live', 'sk_test_hunter2')
 
     expect(start).toThrow(expect.objectContaining({ name: 'InvalidInputError', field }))
-    expect(start).toThrow(expect.objectContaining({ message: expect.not.stringContaining('4711') }))
+    expect(start).toThrow(expect.objectContaining({ message: expect.not.stringContaining('hunter2') }))
   })
 
   test("rejects an organization's test key", () => {

@@ -222,7 +222,7 @@ test('features that need PostgreSQL say so', { tags: 'full' }, async () => {
 test.for(['mongodb', 'mongodb+srv'])(
   'the command points a %s URL to --config, and hides its credentials',
   async (scheme) => {
-    const url = `${scheme}://ada:s3cret@127.0.0.1:${server.port}/shop`
+    const url = `${scheme}://lovelace:s3cret@127.0.0.1:${server.port}/shop`
 
     const named = [
       await billonce(['stats', '--journal', url]),
@@ -236,7 +236,7 @@ test.for(['mongodb', 'mongodb+srv'])(
       ...(await Promise.all(misplaced.map((args) => billonce(args)))),
     ]) {
       expect(code).toBe(2)
-      expect(stdout + stderr).not.toMatch(/ada|s3cret/)
+      expect(stdout + stderr).not.toMatch(/lovelace|s3cret/)
     }
   },
 )

@@ -210,11 +210,11 @@ describe('when the database fails', () => {
     await sqlJournal(node).countOpen()
     const run: SqlDriver['run'] = (_, values) =>
       Promise.reject(new Error(`params: ${values.join()} ${JSON.stringify(values)}`, { cause: new Error('HTTP 401') }))
-    const entry = sampleEntry({ operationId: 'ada@example.com', body: '{"name":"Ada is locked"}' })
+    const entry = sampleEntry({ operationId: 'ada@example.com', body: '{"name":"Lovelace is locked"}' })
     const error = await settled(sqlJournal({ ...node, run }).insert(entry, [])).catch((thrown: unknown) => thrown)
     expect(error).toMatchObject({ code: 'ERR_JOURNAL_UNAVAILABLE', fault: 'unavailable' })
     expect(inspect(error)).toContain('HTTP 401')
-    expect(inspect(error)).not.toMatch(/Ada|ada@/)
+    expect(inspect(error)).not.toMatch(/Lovelace|ada@/)
   })
 })
 
