@@ -44,12 +44,12 @@ function useNewJournalFile(process: NodeJS.Process, files: FileSystem, parent: s
   // and Jest kill their workers or skip `exit` handlers.
   for (const name of files.readdirSync(parent)) {
     if (name.startsWith(prefix) && hasEnded(process, Number.parseInt(name.slice(prefix.length)))) {
-      removeTree(files, `${parent}/${name}`)
+      tryToRemove(files, `${parent}/${name}`)
     }
   }
   const folder = files.mkdtempSync(`${parent}/${prefix}${process.pid}-`)
   process.env['BILLONCE_JOURNAL'] = `${folder}/journal.sqlite`
-  process.on('exit', () => removeTree(files, folder))
+  process.on('exit', () => tryToRemove(files, folder))
 }
 
 /** Identifies the PID namespace, because two containers may share the temp folder and have the same PIDs. */
@@ -71,14 +71,9 @@ function hasEnded(process: NodeJS.Process, pid: number): boolean {
   }
 }
 
-/** Avoids `rmSync`, which can crash on Windows if the path is not ASCII (https://github.com/nodejs/node/issues/61067). */
-function removeTree(files: FileSystem, path: string): void {
+function tryToRemove(files: FileSystem, folder: string): void {
   try {
-    // Never follow a link, since other users can create one in the temp folder.
-    if (!files.lstatSync(path).isDirectory()) return files.unlinkSync(path)
-
-    for (const name of files.readdirSync(path)) removeTree(files, `${path}/${name}`)
-    files.rmdirSync(path)
+    files.rmSync(folder, { recursive: true })
   } catch {
     // Ignore the error: another process is removing the folder too, or has a file open. The next test file retries.
   }

@@ -33,7 +33,7 @@ export function startProgram(args: readonly (string | number)[], options: Progra
   const { uid, gid, cwd } = options
   // The program switches users itself, once it has loaded. With spawn's `uid`, that user would have to read Node and
   // the bundle, which fails if either is in a private folder such as /root.
-  const child = spawn(process.execPath, ['--no-warnings', file, ...args.map(String)], {
+  const child = spawn(process.execPath, [file, ...args.map(String)], {
     cwd,
     env: { ...process.env, RUN_AS_UID: uid?.toString(), RUN_AS_GID: gid?.toString() },
     stdio: ['ignore', 'pipe', 'pipe'],

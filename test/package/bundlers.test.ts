@@ -132,7 +132,7 @@ describe('a bundle for Node', () => {
       const run = (...args: string[]): ChildProcess =>
         spawn(process.execPath, [join(app, basename(file)), ...args], {
           cwd: work,
-          env: { PATH: process.env['PATH'], NODE_ENV: 'test', NODE_NO_WARNINGS: '1' },
+          env: { PATH: process.env['PATH'], NODE_ENV: 'test' },
           stdio: ['ignore', 'pipe', 'inherit'],
         })
 
@@ -247,7 +247,7 @@ describe('without a bundler', () => {
       writeFileSync(join(folder, 'render.mjs'), render(server.url))
       const program = spawn(process.execPath, [...flags, join(folder, 'render.mjs')], {
         cwd: folder,
-        env: { PATH: process.env['PATH'], NODE_ENV: 'test', NODE_NO_WARNINGS: '1' },
+        env: { PATH: process.env['PATH'], NODE_ENV: 'test' },
         stdio: ['ignore', 'pipe', 'inherit'],
       })
 

@@ -6,10 +6,7 @@ import { build, type OnLoadResult } from 'esbuild'
 import { programText } from './thread-as-text.ts'
 
 /** Node flags that resolve `billonce` to the sources. They go before the program's path. */
-export const nodeArguments: readonly string[] = [
-  '--conditions=billonce-source',
-  '--disable-warning=ExperimentalWarning',
-]
+export const nodeArguments: readonly string[] = ['--conditions=billonce-source']
 
 /**
  * Bundles a program with the sources that it imports, and returns the bundle's path. For a program that a test starts

@@ -124,7 +124,7 @@ describe.each(enginesOfRun)('%s', (engine) => {
       [(await samples.build('esbuild', 'node')).main, 'pay', browser.origin, 'order-1'],
       {
         cwd: mkdtempSync(join(samples.folder, 'render-')),
-        env: { NODE_NO_WARNINGS: '1', NODE_ENV: 'development' },
+        env: { NODE_ENV: 'development' },
         stdio: ['ignore', 'pipe', 'inherit'],
       },
     )

@@ -54,7 +54,7 @@ function listFromOtherProcess(): string[] {
     const rows = db.prepare('SELECT operation_id FROM entries ORDER BY id').all()
     console.log(JSON.stringify(rows.map((row) => row.operation_id)))
     db.close()`
-  return JSON.parse(execFileSync(process.execPath, ['--no-warnings', '-e', program, path], { encoding: 'utf8' }))
+  return JSON.parse(execFileSync(process.execPath, ['-e', program, path], { encoding: 'utf8' }))
 }
 
 /** The worker's objects in this thread, so that a test can act between their steps. */

@@ -27,7 +27,7 @@ beforeEach(async () => {
 /** Runs the shell commands of `setUp`, and then a command of programs/journal.ts on `app data/journal.sqlite`. */
 function runMounted(skip: (note: string) => never, setUp: string, command = 'insert'): unknown {
   const flags = process.getuid?.() === 0 ? ['--mount'] : ['--map-root-user', '--mount']
-  const script = `${setUp} && echo mounted && exec "$0" --no-warnings "$1" ${command} "$PWD/app data/journal.sqlite" 20`
+  const script = `${setUp} && echo mounted && exec "$0" "$1" ${command} "$PWD/app data/journal.sqlite" 20`
   const { stdout, stderr, error } = spawnSync('unshare', [...flags, 'sh', '-c', script, process.execPath, program], {
     cwd: folder,
     encoding: 'utf8',
