@@ -1,4 +1,5 @@
 /** One call of a provider, from its hold to its settlement. */
+/// <reference lib="es2024.promise" />
 import { raceTimeout } from '../../core/async.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import { callListener } from '../../core/events.ts'
@@ -35,8 +36,8 @@ export function startCall(hold: Hold, inputTokens: number, { price, waitUntil, o
   const heartbeat = setInterval(report, HEARTBEAT_MS)
   ;(heartbeat as { unref?: () => void }).unref?.()
 
-  let endWith: (write: () => Promise<unknown>) => void
-  const ended = new Promise<() => Promise<unknown>>((resolve) => (endWith = resolve)).then((write) => {
+  const { promise: lastWrite, resolve: endWith } = Promise.withResolvers<() => Promise<unknown>>()
+  const ended = lastWrite.then((write) => {
     clearInterval(heartbeat)
     return retryDuringOutage(write, {
       maxRetryTime: MAX_SETTLING_MS,

@@ -1,7 +1,7 @@
 /** Gives all alerts that have the same advice one step, and decides where it may offer `retry --all`. */
+/// <reference lib="es2024.collection" />
 import type { Alert, EntryAlert } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
-import { groupBy } from '#internal'
 import type { SearchStatus } from '../journal/search-status.ts'
 import { shortenKey } from '../output/entry-table.ts'
 import { formatNumber } from '../output/format.ts'
@@ -36,13 +36,13 @@ export class AlertSteps {
     return ALERT_NAMES.flatMap((name) => {
       const isWebhook = name === 'webhook-failing'
       const invocation = isWebhook ? invocations.inbox : invocations.journal
-      const byAdvice = groupBy(
+      const byAdvice = Map.groupBy(
         alerts.filter(({ reason }) => reason === name),
         (alert) => this.#byAlert.get(alert) ?? (isWebhook ? FAILING_WEBHOOK : UNREADABLE),
       )
 
       const groups = [...byAdvice].flatMap(([usual, withSameAdvice]) =>
-        Array.from(groupBy(withSameAdvice, (alert) => toSearchCase(searches.get(alert))).values(), (group) => {
+        Array.from(Map.groupBy(withSameAdvice, (alert) => toSearchCase(searches.get(alert))).values(), (group) => {
           const statuses = group.flatMap((alert) => searches.get(alert) ?? [])
           return { advice: addSearchAdvice(usual, statuses), group }
         }),

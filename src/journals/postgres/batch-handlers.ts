@@ -2,7 +2,7 @@
  * Runs a batch of inserts, replaces, removals or reads as one statement. If the response to a write was lost, the retry
  * checks whether the first try was committed.
  */
-import { groupBy } from '../../core/util/group-by.ts'
+/// <reference lib="es2024.collection" />
 import { postgresJournalError } from './sql/schema.ts'
 import { toChangeArrays, toColumnArrays, toKeyId, toKindId } from './sql/statements.ts'
 import type { Change, Row, Statements } from './sql/statements.ts'
@@ -185,5 +185,5 @@ export async function selectConflicts(
 }
 
 function groupRowsById(rows: readonly ResultRow[]): Map<string, ResultRow[]> {
-  return groupBy(rows, (row) => String(row['for_id']))
+  return Map.groupBy(rows, (row) => String(row['for_id']))
 }

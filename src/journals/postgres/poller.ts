@@ -1,5 +1,5 @@
 /** Polls for entries that are due and not leased. All watchers of a journal share one timer and one query. */
-import { groupBy } from '../../core/util/group-by.ts'
+/// <reference lib="es2024.collection" />
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { callListener } from '../../core/events.ts'
 import type { RunQueries } from './leases.ts'
@@ -72,7 +72,7 @@ export class Poller {
     let tookMs = 0
     try {
       // A watcher must not be woken for a kind that it cannot send, so each set of kinds has its own query.
-      const groups = groupBy([...this.#watchers.keys()], (watcher) => JSON.stringify(watcher.kinds()))
+      const groups = Map.groupBy(this.#watchers.keys(), (watcher) => JSON.stringify(watcher.kinds()))
       for (const [kinds, watchers] of groups) tookMs += await this.#notify(JSON.parse(kinds) as string[], watchers)
     } catch {
       // Ignored: the next delivery run gets the same error and reports it.
