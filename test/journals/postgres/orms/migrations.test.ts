@@ -35,25 +35,6 @@ const drizzle: Omit<Tool, 'app'> = {
 const TOOLS: Record<string, Tool> = {
   'drizzle-kit 0.31': { app: 'migrations', ...drizzle },
   'drizzle-kit 1.0': { app: 'drizzle-1', ...drizzle, complaint: /Confirm data loss/ },
-  // Prisma 6 can run its schema engine as WebAssembly, which comes from npm. That has no shadow database, which
-  // `migrate dev` needs.
-  'Prisma 6': {
-    app: 'migrations',
-    buildFiles: (columns) => ({
-      'prisma.config.ts': `import { PrismaPg } from '@prisma/adapter-pg'
-        import pg from 'pg'
-        // The adapter cannot decode the catalog's types "char", name and name[], so present them as text.
-        const { addFields } = pg.Result.prototype
-        pg.Result.prototype.addFields = function (fields) {
-          for (const field of fields) field.dataTypeID = { 18: 25, 19: 25, 1003: 1009 }[field.dataTypeID] ?? field.dataTypeID
-          addFields.call(this, fields)
-        }
-        const adapter = async () => new PrismaPg({ connectionString: process.env.DATABASE_URL })
-        export default { experimental: { adapter: true }, engine: 'js', adapter }`,
-      'schema.prisma': buildPrismaSchema(columns, 'url = env("DATABASE_URL")'),
-    }),
-    command: ['prisma', 'db', 'push', '--accept-data-loss', '--skip-generate'],
-  },
 }
 
 if (process.env['PRISMA_SCHEMA_ENGINE_BINARY']) {
@@ -72,9 +53,9 @@ if (process.env['PRISMA_SCHEMA_ENGINE_BINARY']) {
   )
 }
 
-function buildPrismaSchema(columns: readonly string[], url = ''): string {
+function buildPrismaSchema(columns: readonly string[]): string {
   const fields = columns.map((column) => `${column} String${column === 'id' ? ' @id' : '?'}`)
-  return ['datasource db {', 'provider = "postgresql"', url, '}', 'model orders {', ...fields, '}'].join('\n')
+  return ['datasource db {', 'provider = "postgresql"', '}', 'model orders {', ...fields, '}'].join('\n')
 }
 
 describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 }, (_, tool) => {
@@ -96,9 +77,7 @@ describe.each(Object.entries(TOOLS))('%s', { tags: ['long'], timeout: 300_000 },
     removeTree(join(folder, 'migrations'))
     const migrate = (...columns: string[]): void => {
       for (const [name, text] of Object.entries(buildFiles(columns))) writeFileSync(join(folder, name), text)
-      // Prisma downloads its binaries unless these variables name a file.
-      const binaries = { PRISMA_SCHEMA_ENGINE_BINARY: process.execPath, PRISMA_QUERY_ENGINE_LIBRARY: process.execPath }
-      const env = { ...binaries, ...process.env, CHECKPOINT_DISABLE: '1', DATABASE_URL: server.url }
+      const env = { ...process.env, CHECKPOINT_DISABLE: '1', DATABASE_URL: server.url }
       execFileSync('npx', ['--no', '--', ...command], { cwd: folder, env, stdio: 'pipe', timeout: 120_000 })
     }
     const { fakeApi, anotherClient } = setUp()
