@@ -29,6 +29,9 @@ const SUCCEEDED_AT_ONCE = { status: 'succeeded', attempts: 1 }
 /** undici 7 does not use HTTP/2 by default. node-versions.test.ts runs this file with it. */
 const isUndici8 = 'Dispatcher1Wrapper' in undici
 
+/** Before 26.11, Node connects once more for a request that was stopped. */
+const MAX_HANDSHAKES = process.versions.node.localeCompare('26.11', 'en', { numeric: true }) < 0 ? 3 : 2
+
 const trusted = getCACertificates()
 beforeAll(() => setDefaultCACertificates([identity.cert]))
 afterAll(() => setDefaultCACertificates(trusted))
@@ -166,7 +169,7 @@ describe.for([
       expect(await charge()).toMatchObject(SUCCEEDED_AT_ONCE)
       expect(await charge()).toMatchObject(SUCCEEDED_AT_ONCE)
       expect(requests).toEqual(['POST 2.0', 'POST 2.0'])
-      expect(sockets.length).toBeLessThanOrEqual(2)
+      expect(sockets.length).toBeLessThanOrEqual(MAX_HANDSHAKES)
     })
 
     test('sends each of several first writes once', { tags: 'full' }, async () => {
@@ -247,7 +250,7 @@ describe.for([
 
     expect(await connect(baseUrl).charge()).toMatchObject(SUCCEEDED_AT_ONCE)
     expect(requests).toEqual(['POST 1.1'])
-    expect(sockets.length).toBeLessThanOrEqual(2)
+    expect(sockets.length).toBeLessThanOrEqual(MAX_HANDSHAKES)
   })
 
   test('a server with neither protocol leaves the write deferred', async () => {
