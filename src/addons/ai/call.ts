@@ -1,5 +1,4 @@
 /** One call of a provider, from its hold to its settlement. */
-/// <reference lib="es2024.promise" />
 import { raceTimeout } from '../../core/async.ts'
 import type { WaitUntil } from '../../core/client/options.ts'
 import { callListener } from '../../core/events.ts'

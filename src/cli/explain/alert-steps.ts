@@ -1,5 +1,4 @@
 /** Gives all alerts that have the same advice one step, and decides where it may offer `retry --all`. */
-/// <reference lib="es2024.collection" />
 import type { Alert, EntryAlert } from 'billonce/admin'
 import type { JournalEntry } from 'billonce/extend'
 import type { SearchStatus } from '../journal/search-status.ts'

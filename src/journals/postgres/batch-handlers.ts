@@ -2,7 +2,6 @@
  * Runs a batch of inserts, replaces, removals or reads as one statement. If the response to a write was lost, the retry
  * checks whether the first try was committed.
  */
-/// <reference lib="es2024.collection" />
 import { postgresJournalError } from './sql/schema.ts'
 import { toChangeArrays, toColumnArrays, toKeyId, toKindId } from './sql/statements.ts'
 import type { Change, Row, Statements } from './sql/statements.ts'

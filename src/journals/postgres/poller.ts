@@ -1,5 +1,4 @@
 /** Polls for entries that are due and not leased. All watchers of a journal share one timer and one query. */
-/// <reference lib="es2024.collection" />
 import { JournalUnavailableError } from '../../core/errors.ts'
 import { callListener } from '../../core/events.ts'
 import type { RunQueries } from './leases.ts'
