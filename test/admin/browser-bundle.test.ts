@@ -52,14 +52,14 @@ test('finds and acknowledges the same alert as on a server', async () => {
   expect(await settled(findAlerts(journal))).toEqual([])
 })
 
-test.each(Object.keys(inPage) as (keyof typeof inPage)[])('%s treats a write as on a server', async (name) => {
+test.each(Object.entries(inPage))('%s treats a write as on a server', async (name, rule) => {
   const { entry } = await storeRejectedUsage()
   const withProxy: JournalEntry = { ...entry, endpoint: 'stripe-proxy' }
 
-  expect(inPage[name](withProxy)).toEqual(Reflect.apply(onServer[name], undefined, [withProxy, {}]))
+  expect(rule(withProxy)).toEqual(Reflect.get(onServer, name)(withProxy, {}))
 })
 
-test.each(Object.keys(inPage) as (keyof typeof inPage)[])('%s throws for every entry of Stripe', async (name) => {
+test.each(Object.entries(inPage))('%s throws for every entry of Stripe', async (_, rule) => {
   const { entry } = await storeOrder()
   const others = [REFUNDS_ENDPOINT, REGISTRY_ENDPOINT, RENEWALS_ENDPOINT].map((endpoint) => ({
     ...entry,
@@ -67,7 +67,7 @@ test.each(Object.keys(inPage) as (keyof typeof inPage)[])('%s throws for every e
     endpoint,
   }))
 
-  for (const one of [entry, ...others]) expect(() => inPage[name](one)).toThrow('export condition')
+  for (const one of [entry, ...others]) expect(() => rule(one)).toThrow('export condition')
 })
 
 test("names the export conditions instead of misreading a server's orders", async () => {
