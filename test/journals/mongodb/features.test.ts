@@ -191,6 +191,8 @@ for (const version of ['mongoose', 'mongoose-5']) {
           const result = await billonce([...args, '--json', '--config', 'config.cjs'], {
             cwd: folder.path,
             program: [binary],
+            // The driver of Mongoose 5 warns of its own default options.
+            env: version === 'mongoose-5' ? { NODE_NO_WARNINGS: '1' } : {},
           })
           expect(result).toMatchObject({ code: 0, stderr: '' })
           return jsonLines(result.stdout)
