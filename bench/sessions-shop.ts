@@ -69,13 +69,15 @@ async function runShop({ host, days, sessionsADay, paidAtAges = [] }: Plan, cloc
   const fetchFromProvider: typeof fetch = async (input, init) => {
     const request = init?.method === 'POST' ? await new Request(input, init).json() : undefined
     if (request) sessions.push({ orderId: request.notes.order_id, payAfterMs: Infinity })
-    const index = request ? sessions.length - 1 : Number((input as string).split('_').at(-1))
+    const [, id, isRefundCheck] = /order_(\d+)(\/payments)?$/.exec(input as string) ?? []
+    const index = request ? sessions.length - 1 : Number(id)
     const session = sessions[index] ?? assert.fail('No such session')
     const status = session.paidAtMs === undefined ? 'created' : 'paid'
     if (Date.now() >= session.payAfterMs) session.paidAtMs ??= Date.now()
     if (session.orderId.startsWith('abandoned')) requests += 1
     if (session.orderId === 'purchase') purchase[request ? 'posts' : 'lookUps'] += 1
     await sleep(LATENCY_MS)
+    if (isRefundCheck) return Response.json({ items: status === 'paid' ? [{ status: 'captured' }] : [] })
     return Response.json({ id: `order_${index}`, status, amount: PRICE.amount, currency: 'INR' })
   }
   const journal = memoryJournal()
