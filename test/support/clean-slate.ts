@@ -8,10 +8,11 @@
 import { readFileSync } from 'node:fs'
 import { getCallSites } from 'node:util'
 import { afterAll, expect, vi } from 'vitest'
+import { loggedWarnings } from '../../src/core/util/warn-once.ts'
 import { wakeListeners } from '../../src/core/wake.ts'
 
 // A file with the line `// @fresh-modules` gets its own copy of our modules. It needs one if it mocks or reloads a
-// module, or tests what a module remembers, such as a warning that is emitted only once.
+// module, or tests what a module remembers from earlier files.
 const source = readFileSync(expect.getState().testPath!, 'utf8')
 const needsOwnModules = /^\/\/ @fresh-modules\b/m.test(source)
 if (needsOwnModules) vi.resetModules()
@@ -64,6 +65,7 @@ afterAll(() => {
   Reflect.deleteProperty(globalThis, Symbol.for('billonce.owner'))
   for (const timer of timers) clearTimeout(timer)
   wakeListeners.clear()
+  loggedWarnings.clear()
   for (const name of Object.keys(process.env)) if (!(name in env)) delete process.env[name]
   Object.assign(process.env, env)
   process.chdir(cwd)

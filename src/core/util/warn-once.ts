@@ -1,9 +1,9 @@
 import { writeLog } from './logger.ts'
 
-const logged = new Set<string>()
+export const loggedWarnings: Set<string> = new Set()
 
 /** Logs a warning about the caller's code, unless this process has already logged the same one. */
 export function warnOnce(message: string): void {
-  if (!logged.has(message)) writeLog('warn', `billonce: ${message}`)
-  logged.add(message)
+  if (!loggedWarnings.has(message)) writeLog('warn', `billonce: ${message}`)
+  loggedWarnings.add(message)
 }
