@@ -107,7 +107,7 @@ async function readSituation(collector: Collector, { id, budget }: CollectCall):
   const { deadlineAtMs, signal } = budget
   const revisions = await waitForJournal(journal, journal.findRevisions({ kind: 'charge', operationId: id }), budget)
 
-  const loading = loadRow(collector, id).then(parseInvoice)
+  const loading = loadRow(collector, id).then((row) => parseInvoice(row, { needsCard: true }))
   const invoice = await raceDeadline(journal.clock, loading, deadlineAtMs, signal)
   if (signal?.aborted)
     throw new DeliveryAbortedError('The call was aborted. A charge that is stored is still sent.', {

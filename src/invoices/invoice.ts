@@ -51,9 +51,10 @@ export async function loadRow({ table, client }: Collector, id: string): Promise
 /**
  * A value that is missing or misspelled must not pass for a change, which would cancel a charge, or send another card.
  *
+ * @param needsCard whether the saved card decides what happens. A checkout's table needs no such column
  * @throws {InvalidInputError} the row is missing or invalid
  */
-export function parseInvoice(row: Invoice | null | undefined): InvoiceFacts {
+export function parseInvoice(row: Invoice | null | undefined, { needsCard }: { needsCard: boolean }): InvoiceFacts {
   mustBe(
     row,
     'invoices.load',
@@ -76,7 +77,7 @@ export function parseInvoice(row: Invoice | null | undefined): InvoiceFacts {
 
   const customer = parseObjectId(row.customer) ?? undefined
   mustBe(
-    typeof givenCard === 'string' || givenCard === null,
+    typeof givenCard === 'string' || givenCard === null || (givenCard === undefined && !needsCard),
     'invoice.paymentMethod',
     `the ID of a saved card, '${DEFAULT_CARD}' for the customer's default card, or null if there is no card`,
   )

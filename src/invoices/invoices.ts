@@ -167,7 +167,7 @@ function isInvalidIdError(error: unknown): boolean {
 /** The client limits the time for this itself, and pauses after a timeout. */
 async function isOwed({ table, client }: Collector, charge: DeliverableEntry): Promise<boolean> {
   const { operationId: id, scope } = charge
-  const invoice = parseInvoice(await table.load(id, { scope }))
+  const invoice = parseInvoice(await table.load(id, { scope }), { needsCard: charge.notes?.isCollected === true })
   if (isStillWanted(charge, invoice)) return true
 
   // If only the card was replaced, one prompt retry finds out whether the old one has paid.

@@ -138,7 +138,7 @@ function getResponseAtMs({ attempts }: JournalEntry): number {
 
 /** After a change of the invoice, the link would have the customer confirm an old price or card. */
 async function isWanted(collector: Collector, entry: JournalEntry): Promise<boolean> {
-  return isUpToDate(entry, parseInvoice(await loadRow(collector, entry.operationId)))
+  return isUpToDate(entry, parseInvoice(await loadRow(collector, entry.operationId), { needsCard: true }))
 }
 
 /** After a timeout, it keeps the lease, because the function may still send the link. */

@@ -20,8 +20,9 @@ export interface Invoice {
   /**
    * The saved card that `collect` charges, never a single-use token. `null` or an empty string means that there is no
    * card, so nothing is charged. `'default'` charges the default card of `customer`.
+   * @default none, which is enough for a checkout, but makes `collect` throw
    */
-  readonly paymentMethod: string | null
+  readonly paymentMethod?: string | null | undefined
   /**
    * The ID that `markPaid` has stored, or `null`. **Leave it `null` for a transfer, or any other payment that billonce
    * has not sent.** Otherwise billonce takes that payment for its own, and retries a charge to get its receipt.

@@ -69,6 +69,39 @@ test.for<Partial<Invoice>>([
   expect(shop.calls).toEqual(['paid'])
 })
 
+test('a charge with its own card ships an invoice that has no paymentMethod', async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: undefined })
+
+  await shop.run((billing) =>
+    billing.charge({ amount: 5000, currency: 'usd', paymentMethod: 'new' }, { operationId: ID }),
+  )
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['new 5000'])
+  expect(shop.calls).toEqual(['paid'])
+})
+
+test('a collected charge waits while a deploy has dropped paymentMethod from load', async () => {
+  const shop = new Shop()
+  shop.api.fault = 429
+  await shop.job()
+  await shop.work()
+
+  shop.update({ paymentMethod: undefined })
+  shop.api.fault = undefined
+  await shop.work()
+  expect(await shop.run((billing) => billing.find({ kind: 'charge', operationId: ID }))).toMatchObject({
+    status: 'deferred',
+  })
+
+  shop.update({ paymentMethod: 'old' })
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['old 5000'])
+  expect(shop.calls).toEqual(['paid'])
+})
+
 test('a closed invoice needs no valid price or card', async () => {
   const shop = new Shop({ table: { load: () => ({ status: 'void', paymentId: null }) as Invoice } })
 
