@@ -1,5 +1,5 @@
 /** Charges renewals to cards that are saved at Stripe. docs/recipes/renewals-job.md has the table, and explains it. */
-import { postgresJournal } from 'billonce/postgres'
+import { failoverSettings, postgresJournal } from 'billonce/postgres'
 import { stripePayments } from 'billonce/stripe'
 import { Pool } from 'pg'
 
@@ -10,12 +10,7 @@ const INSERT_MISSING_ROW = `INSERT INTO renewals (id, customer, payment_method, 
   VALUES ($1, '', '', $2, now()) ON CONFLICT DO NOTHING`
 const NEEDS_POSTGRES = 'The callbacks write through `db`, which only a postgresJournal provides.'
 
-export const pool = new Pool({
-  connectionString: process.env['DATABASE_URL'],
-  connectionTimeoutMillis: 30_000,
-  keepAlive: true,
-  keepAliveInitialDelayMillis: 10_000,
-})
+export const pool = new Pool({ connectionString: process.env['DATABASE_URL'], ...failoverSettings })
 pool.on('error', (error) => console.error(error.message))
 
 export const payments = stripePayments({

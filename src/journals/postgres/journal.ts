@@ -87,12 +87,7 @@ export interface PostgresJournalOptions extends PostgresJournalLocation {
  * @example
  * import { Pool } from 'pg'
  *
- * const pool = new Pool({
- *   connectionString: process.env['DATABASE_URL'],
- *   connectionTimeoutMillis: 30_000,
- *   keepAlive: true,
- *   keepAliveInitialDelayMillis: 10_000,
- * })
+ * const pool = new Pool({ connectionString: process.env['DATABASE_URL'], ...failoverSettings })
  * const billing = createBillingClient({ ...options, journal: postgresJournal({ pool }) })
  */
 export function postgresJournal(options: PostgresJournalOptions): JournalStore & SharedJournal {

@@ -23,6 +23,7 @@ import type { Outcome, Queued } from '../../core/model/outcome/outcome.ts'
 import type { Receipt } from '../../core/model/response/classification.ts'
 import type { PostgresClient } from './journal.ts'
 
+export { failoverSettings } from './connection/failover-settings.ts'
 export { drizzleAdapter, kyselyAdapter, postgresJsAdapter, prismaAdapter } from './transaction/orm-adapters.ts'
 export type { DrizzleSql } from './transaction/orm-adapters.ts'
 export type { OrmAdapter } from './transaction/orm-transaction.ts'

@@ -373,7 +373,7 @@ test.for([
   const error = await counting
 
   expect(error).toMatchObject({ fault: 'timeout' })
-  expect(/connectionTimeoutMillis.*keepAlive.*keepAliveInitialDelayMillis/.test(String(error))).toBe(hasAdvice)
+  expect(String(error).includes('failoverSettings')).toBe(hasAdvice)
   expect(pool.options).toEqual(options)
 })
 

@@ -43,7 +43,7 @@ interface TransactionOptions {
 }
 
 const POOL_ADVICE =
-  'The pool gave no connection, and without a timeout it can stay blocked after a failover. Create it with connectionTimeoutMillis: 30_000, keepAlive: true and keepAliveInitialDelayMillis: 10_000 (billonce/docs/production/postgres.md).'
+  'The pool gave no connection, and without a timeout it can stay blocked after a failover. Spread failoverSettings from billonce/postgres into its options (billonce/docs/production/postgres.md).'
 
 /** How many journals and webhook inboxes use each pool. They share one `error` and one `connect` listener. */
 const poolUserCounts = new WeakMap<PostgresPool, number>()
