@@ -75,7 +75,7 @@ async function runJob(): Promise<JobResult> {
   }
   const scope = { ...billonce, billing, pool, deliverAll: deliverAndMeasure, listExports: () => rows }
   const job = await runBlock<() => Promise<void>>(
-    'docs/guides/worker/backend.md',
+    'docs/guides/worker/nightly-job.md',
     'listExports',
     scope,
     'job',

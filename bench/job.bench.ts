@@ -1,5 +1,5 @@
 /**
- * Compares the nightly job of docs/guides/worker/backend.md with a plain loop that marks each row as billed. It
+ * Compares the nightly job of docs/guides/worker/nightly-job.md with a plain loop that marks each row as billed. It
  * runs in real time, for over half an hour. The programs mostly wait for the API, so they all run at once, each in its
  * own process.
  */

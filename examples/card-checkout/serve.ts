@@ -66,7 +66,7 @@ function startShop(flow: Flow, url: string, journalPath: string) {
   router.use(sandbox.router)
   router.get('/', (_, res) => {
     const id = randomBytes(4).toString('hex')
-    orders.set(id, { ...PRICE })
+    orders.set(id, { ...PRICE, status: 'open', paymentId: null })
     res.redirect(returnUrl(id))
   })
   router.get('/orders/:id', ({ params: { id } }, res) => {

@@ -1,7 +1,8 @@
 /** The shop's server: the checkout routes, the webhook, and shipping. */
 import { createBillingClient } from 'billonce'
-import type { BillingClientOptions, ChargeReceipt } from 'billonce'
+import type { BillingClientOptions } from 'billonce'
 import { checkoutRoutes, checkoutWebhook } from 'billonce/checkout'
+import { defineInvoices } from 'billonce/invoices'
 import { sqliteJournal } from 'billonce/stores/sqlite'
 import express from 'express'
 
@@ -10,9 +11,8 @@ type Provider = Pick<BillingClientOptions, 'baseUrl' | 'credentials' | 'dialect'
 interface Order {
   readonly amount: number
   readonly currency: string
-  readonly isCanceled?: boolean
-  /** The ID of the payment that has claimed the order. */
-  paidBy?: string
+  status: 'open' | 'paid' | 'void'
+  paymentId: string | null
 }
 
 export function createShop(provider: Provider, webhookPath: string, journalPath: string) {
@@ -20,21 +20,21 @@ export function createShop(provider: Provider, webhookPath: string, journalPath:
   const orders = new Map<string, Order>()
   const parcels: string[] = []
 
-  const journal = sqliteJournal({ path: journalPath })
-  const billing = createBillingClient({
-    ...provider,
-    scope: 'shop/test',
-    journal,
-    onSettled: {
-      // This also runs for declines, and may run again after a crash.
-      charge(outcome) {
-        if (outcome.status !== 'succeeded') return
-        const { operationId: id, receipt } = outcome
-        if (!claimOrder(orders.get(id), receipt)) console.error(`Review ${receipt.id}: it does not pay for ${id}.`)
-        else if (!parcels.includes(id)) parcels.push(id)
-      },
+  const invoices = defineInvoices({
+    load: (id) => orders.get(id),
+    // In a database, this is one conditional UPDATE.
+    markPaid(id, { paymentId, amount }) {
+      const order = orders.get(id)
+      if (order?.status === 'open' && order.amount === amount) Object.assign(order, { status: 'paid', paymentId })
+    },
+    // This may run again after a crash.
+    onPaid(id) {
+      if (!parcels.includes(id)) parcels.push(id)
     },
   })
+
+  const journal = sqliteJournal({ path: journalPath })
+  const billing = createBillingClient({ ...provider, scope: 'shop/test', journal, invoices })
   // Finds a payment even if the customer never returns and the webhook is lost.
   billing.start()
 
@@ -42,7 +42,7 @@ export function createShop(provider: Provider, webhookPath: string, journalPath:
     // A real shop also checks that the order belongs to the request's session.
     order(id) {
       const order = orders.get(id)
-      return order && !order.isCanceled ? { ...order, paid: Boolean(order.paidBy) } : undefined
+      return order && order.status !== 'void' ? { ...order, paid: order.status === 'paid' } : undefined
     },
   })
   // An event is only a reason to ask the provider, so a forged one cannot ship anything.
@@ -59,11 +59,4 @@ export function createShop(provider: Provider, webhookPath: string, journalPath:
     await journal.close()
   }
   return { router, orders, parcels, close }
-}
-
-/** In a database, this is one conditional UPDATE. It succeeds again for the payment that has claimed the order. */
-function claimOrder(order: Order | undefined, { id, amount, currency }: ChargeReceipt): boolean {
-  if (!order || order.isCanceled) return false
-  if (amount === order.amount && currency?.toLowerCase() === order.currency.toLowerCase()) order.paidBy ??= id
-  return order.paidBy === id
 }

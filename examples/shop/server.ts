@@ -11,12 +11,11 @@ async function handlePayment(request: IncomingMessage, response: ServerResponse)
   try {
     const { orderId, card } = (await json(request)) as { orderId: string; card: string }
 
-    // A real shop also checks that the order belongs to the signed-in customer.
-    const order = findOrder(orderId)
-    if (order) response.end(await payOrder(order, card))
+    // A real shop also checks that the order and the saved card belong to the signed-in customer.
+    if (findOrder(orderId)) response.end(await payOrder(orderId, card))
     else response.writeHead(404).end()
   } catch (error) {
-    // An error is not a decline: this card or an earlier one may be charged. docs/try-again.md handles each error.
+    // An error is not a decline: this card or an earlier one may be charged.
     console.error(error)
     response.writeHead(500).end('unknown')
   }

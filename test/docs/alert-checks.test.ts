@@ -8,7 +8,6 @@ import { runBlock } from './run-block.ts'
 virtualTime()
 
 test.for([
-  ['docs/guides/worker/backend.md', 'checkBilling', 'checkBilling()'],
   ['docs/guides/mobile/offline-apps.md', 'reportAlerts', 'undefined'],
   ['docs/production/serverless.md', 'CRON_SECRET', 'GET(request).catch(() => {})'],
   ['docs/production/serverless.md', 'alarm()', 'new Account().alarm().catch(() => {})'],

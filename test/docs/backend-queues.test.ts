@@ -1,5 +1,5 @@
 /**
- * Runs docs/guides/worker/backend.md as two processes on real queues: on BullMQ as printed, and on pg-boss with shorter
+ * Runs docs/guides/worker/invoices.md as two processes on real queues: on BullMQ as printed, and on pg-boss with shorter
  * delays. The scenarios mostly wait, so they run at the same time, each with its own servers.
  */
 // @module-tag full

@@ -7,7 +7,6 @@ import { checkoutRoutes } from 'billonce/checkout'
 import type { CheckoutRoutes, CheckoutRoutesOptions } from 'billonce/checkout'
 import { onTestFinished } from 'vitest'
 import type { FakeProvider } from '../support/providers/index.ts'
-import { TABLES } from './card-shop.ts'
 import { blocksOf, textOf } from './markdown.ts'
 
 export const PAGE = 'docs/guides/checkout/carts.md'
@@ -16,10 +15,7 @@ export const RETURN_URL = 'https://shop.example/order'
 export const findSql = (marker: string): string =>
   blocksOf(textOf(PAGE), 'sql').find(({ code }) => code.includes(marker))!.code
 
-/** The tables of a shop whose cart is the order. */
-export const CART_AS_ORDER_TABLES = `${TABLES}\n${findSql('ADD goods')}`
-
-export type ChargeHandler = (outcome: object) => Promise<void>
+type ChargeHandler = (outcome: object) => Promise<void>
 
 export function openCheckout(
   { baseUrl, credentials, fetch }: FakeProvider,

@@ -9,9 +9,11 @@ import { chromiumArgs, findBrowser } from '../support/browsers.ts'
 import { repositoryRoot } from '../support/bundle.ts'
 import { FakeMollie, FakeRazorpay } from '../support/providers/index.ts'
 import { advanceTime } from '../support/world.ts'
-import { GUIDE, ORDER, PRICE, SHOPS, startShop } from './card-shop.ts'
+import { GUIDE, OLD_COPY, ORDER, PRICE, SHOPS, startShop } from './card-shop.ts'
 import { CHALLENGE_MS, FakeCardProvider, type Card } from './fake-card-provider.ts'
 import { blocksOf, textOf } from './markdown.ts'
+
+const TOKENS = 'docs/guides/checkout/card-tokens.md'
 
 const MINUTE_MS = 60_000
 const HOUR_MS = 60 * MINUTE_MS
@@ -37,9 +39,9 @@ beforeAll(async () => {
   if (!found) return
   scripts.set('hosted.js', await bundle(findBlock(GUIDE, 'ts', 'location.assign(')))
   scripts.set('pop-up.js', await bundle(findBlock('docs/guides/checkout/providers.md', 'ts', 'new Razorpay(')))
-  scripts.set('card.js', await bundle(findBlock(GUIDE, 'ts', 'createToken')))
-  scripts.set('payment.ts', await bundle(findBlock('docs/guides/checkout/payment-page.md', 'ts', 'backend()')))
-  scripts.set('client.js', findBlock('docs/guides/checkout/payment-page.md', 'js', 'import('))
+  scripts.set('card.js', await bundle(findBlock(TOKENS, 'ts', 'createToken')))
+  scripts.set('payment.ts', await bundle(findBlock(OLD_COPY, 'ts', 'backend()')))
+  scripts.set('client.js', findBlock(OLD_COPY, 'js', 'import('))
   browser = await chromium.launch({ executablePath: found.path, args: [...chromiumArgs] })
 })
 afterAll(() => browser?.close())
@@ -167,7 +169,8 @@ describe.skipIf(!found)('the page for a card token', () => {
     shop.updateOrder('amount = 2500')
     await confirmAtBank(page)
     await expectMessage(await visit(page.context()), 'Please contact us')
-    expect(shop).toMatchObject({ parcels: [], reviews: ['pay_1'] })
+    expect(shop.parcels).toEqual([])
+    await expect.poll(shop.findHeldPayments).toEqual(['pay_1'])
   })
 
   test('names the wait for an abandoned challenge, and then takes another card', FULL, async () => {
@@ -329,7 +332,7 @@ async function openShop(script: string, ...[provider, blocks]: Parameters<typeof
   app.get('/', (_request, response) => {
     const markup = [
       findBlock(GUIDE, 'html', '<button'),
-      findBlock(GUIDE, 'html', '<a '),
+      findBlock(TOKENS, 'html', '<a '),
       findBlock('docs/guides/checkout/providers.md', 'html', '<script'),
     ].join('')
     response.send(`<input id="card" value="good"> ${markup}
@@ -363,7 +366,7 @@ async function openShop(script: string, ...[provider, blocks]: Parameters<typeof
     return await visit(page.context())
   }
   const expectShippedOnce = (): void => {
-    expect(shop).toMatchObject({ parcels: [ORDER], reviews: [] })
+    expect(shop.parcels).toEqual([ORDER])
     expect(errors).toEqual([])
   }
   return { app, url, shop, network, page, visit, returnAfter, expectShippedOnce }

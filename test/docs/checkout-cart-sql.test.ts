@@ -1,13 +1,16 @@
 /** Runs the SQL of docs/guides/checkout/carts.md, and its block for card tokens, on PostgreSQL. */
-import { NotFoundError, NotSucceededError } from 'billonce'
-import { checkoutCom } from 'billonce/checkout'
+import { createBillingClient, memoryJournal, NotFoundError, NotSucceededError } from 'billonce'
+import type { BillingClient, BillingClientOptions } from 'billonce'
+import { checkoutCom, checkoutRoutes } from 'billonce/checkout'
+import type { CheckoutRoutes } from 'billonce/checkout'
+import { defineInvoices } from 'billonce/invoices'
 import pg from 'pg'
-import { afterAll, beforeAll, beforeEach, describe, expect, test, vi } from 'vitest'
+import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import { newDatabase } from '../support/postgres.ts'
 import type { PostgresServer } from '../support/postgres.ts'
 import { FakeCheckoutCom, respondWith } from '../support/providers/index.ts'
-import { CART_AS_ORDER_TABLES, findSql, openCheckout, PAGE, RETURN_URL, sendFromPage } from './cart-shop.ts'
-import type { ChargeHandler } from './cart-shop.ts'
+import { findHeldPayments, GUIDE, TABLES } from './card-shop.ts'
+import { findSql, PAGE, RETURN_URL, sendFromPage } from './cart-shop.ts'
 import { runBlock } from './run-block.ts'
 
 let database: PostgresServer
@@ -15,7 +18,7 @@ let pool: pg.Pool
 beforeAll(async () => {
   database = await newDatabase()
   pool = new pg.Pool({ connectionString: database.url })
-  await pool.query(CART_AS_ORDER_TABLES + '\n' + findSql('CREATE TABLE carts'))
+  await pool.query(`${TABLES} ALTER TABLE orders ADD goods jsonb; ${findSql('CREATE TABLE carts')}`)
 }, 120_000)
 afterAll(async () => {
   await pool?.end()
@@ -73,13 +76,13 @@ describe('with card tokens', () => {
     ['in 3-D Secure', () => {}],
     ['processing', (provider) => provider.authorize()],
     ['unknown', (provider) => (provider.pay(), (provider.latest.overrides = { amount: 1 }))],
-    ['made in cash', (provider) => (provider.expire(), pool.query("UPDATE orders SET paid_by = 'cash'"))],
+    ['made in cash', (provider) => (provider.expire(), pool.query("UPDATE orders SET status = 'paid'"))],
   ])('keeps the cart if its payment is %s', async ([, arrange]) => {
     const { provider, click, change } = await openCart()
     await click('3ds')
     await arrange(provider)
     expect(await change('coffee', 5000)).toBe(false)
-    expect(await findCart()).toMatchObject({ goods: { '5000 usd': ['tea'] } })
+    expect(await findCart()).toMatchObject({ goods: ['tea'] })
   })
 
   test('keeps the cart during an outage, and changes it after 3-D Secure has expired', { tags: 'full' }, async () => {
@@ -94,8 +97,8 @@ describe('with card tokens', () => {
     expect(await change('coffee', 7000)).toBe(true)
   })
 
-  test('charges once, for the old goods, if a click arrives between the check and the change', async () => {
-    const { provider, routes, click, change, pay, calls } = await openCart()
+  test('charges once, and ships nothing, if a click arrives between the check and the change', async () => {
+    const { provider, billing, routes, click, change, pay, calls } = await openCart()
     const { refresh } = routes
     vi.spyOn(routes, 'refresh').mockImplementationOnce(async (id) => {
       try {
@@ -109,7 +112,8 @@ describe('with card tokens', () => {
     await click('ok', 7000)
     await pay()
     expect(provider.charges).toMatchObject([{ amount: 5000 }])
-    expect(calls).toEqual(['ship tea'])
+    expect(calls).toEqual([])
+    expect(await findHeldPayments(billing)).toEqual([provider.latest.id])
   })
 
   test('rejects an old tab at another price, but sells it the new goods at the same price', async () => {
@@ -135,42 +139,47 @@ describe('with card tokens', () => {
     expect(provider.charges).toMatchObject([{ amount: 7000 }])
     expect(calls).toEqual(['ship cocoa'])
   })
-
-  test.for(['canceled = true', "goods = '{}'"])('ends a cart whose payment goes to review after %s', async (set) => {
-    const { provider, click, pay, calls } = await openCart()
-    await click('3ds')
-    await pool.query(`UPDATE orders SET ${set}`)
-    await pay()
-    expect(calls).toEqual([`review ${provider.latest.id}`])
-    expect(await findCart()).toMatchObject({ paid_by: provider.latest.id })
-  })
 })
 
 async function findCart() {
   return (await pool.query('SELECT * FROM orders')).rows[0]
 }
 
-interface TokenBlock {
-  changeCart(id: string, goods: string[], amount: number, currency: string): Promise<boolean>
-  settleCart: ChargeHandler
+interface Server {
+  readonly billing: BillingClient
+  readonly routes: CheckoutRoutes
+  readonly changeCart: (id: string, goods: string[], amount: number) => Promise<boolean>
 }
 
 /** The cart has tea for 50 USD. */
 async function openCart() {
   await pool.query("DELETE FROM orders; INSERT INTO orders (id, amount, currency) VALUES ('cart', 0, 'usd')")
   const provider = new FakeCheckoutCom()
-  const { routes } = openCheckout(provider, checkoutCom({ returnUrl: () => RETURN_URL }), {
-    order: findCart,
-    charge: (outcome) => block.settleCart(outcome),
-  })
-
+  const { baseUrl, credentials, fetch } = provider
   const calls: string[] = []
-  const shipGoods = (_: string, goods: string[]) => calls.push(`ship ${goods.join()}`)
-  const flagForReview = (_: string, paymentId: string) => calls.push(`review ${paymentId}`)
-  const scope = { NotFoundError, routes, pool, shipGoods, flagForReview }
-  const block: TokenBlock = await runBlock(PAGE, 'changeCart(', scope, '{ changeCart, settleCart }')
+  const scope = {
+    NotFoundError,
+    checkoutRoutes,
+    defineInvoices,
+    createBillingClient: (options: BillingClientOptions) => createBillingClient({ ...options, fetch }),
+    postgresJournal: () => memoryJournal(),
+    Pool: function () {
+      return pool
+    },
+    provider: { baseUrl, credentials, dialect: checkoutCom({ returnUrl: () => RETURN_URL }) },
+    app: { all() {} },
+    findOwnOrder: findCart,
+    shipOrder: async () => calls.push(`ship ${(await findCart()).goods.join()}`),
+  }
+  const { billing, routes, changeCart } = await runBlock<Server>(
+    [GUIDE, PAGE],
+    ['checkoutRoutes(', 'changeCart('],
+    scope,
+    '{ billing, routes, changeCart }',
+  )
+  onTestFinished(() => billing.close({ withinMs: 0 }))
 
-  const change = (item: string, amount: number) => block.changeCart('cart', [item], amount, 'USD')
+  const change = (item: string, amount: number) => changeCart('cart', [item], amount)
   const click = (paymentMethod: string, amount = 5000) => sendFromPage(routes, 'cart', { amount, paymentMethod })
   const pay = async (): Promise<void> => {
     provider.pay()
@@ -178,5 +187,5 @@ async function openCart() {
   }
 
   expect(await change('tea', 5000)).toBe(true)
-  return { provider, routes, calls, change, click, pay }
+  return { provider, billing, routes, calls, change, click, pay }
 }

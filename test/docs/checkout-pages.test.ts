@@ -151,7 +151,7 @@ test('the page without a framework charges once', { tags: 'full' }, async () => 
   vi.stubGlobal('createToken', createToken)
   vi.stubGlobal('order', { id: 'order-991', amount: 4800, currency: 'eur' })
 
-  await load('docs/guides/checkout/browser-checkout.md', 'ts', 'createPaymentStore', 'createToken')
+  await load('docs/guides/checkout/card-tokens.md', 'ts', 'createPaymentStore', 'createToken')
   await runCheckout()
   expect(find('button').disabled).toBe(true)
   expect(find('a').hidden).toBe(true)

@@ -14,8 +14,10 @@ import { nodeArguments } from '../support/node-program.ts'
 import { blocksOf, textOf } from './markdown.ts'
 import { expectBillingRoutes, startApp } from './served-app.ts'
 
+const PAGE = 'docs/addons/stripe/setup.md'
+
 function findRecipe(packageName: string): string {
-  const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf('docs/addons/stripe/setup.md'), language))
+  const blocks = ['ts', 'typescript'].flatMap((language) => blocksOf(textOf(PAGE), language))
   return blocks.find(({ code }) => code.includes(`from '${packageName}'`))!.code
 }
 
@@ -62,19 +64,22 @@ async function expectServes(
 }
 
 test.each([
-  ['express', 'from.get("cookie")', `app.listen(port, '127.0.0.1')`],
+  ['express', 'from.get("cookie")', findRecipe('express'), `app.listen(port, '127.0.0.1')`],
   [
     'hono',
     'from.req.header("cookie")',
+    // The page has only the call.
+    `import { Hono } from 'hono'
+    const app = new Hono().all('/billing/*', (c) => ${/In Hono, pass it on: `(.+?)`/.exec(textOf(PAGE))?.[1]})`,
     `import { answerNode } from 'billonce/inbox'
     import { createServer } from 'node:http'
     createServer((request, response) => answerNode(request, response, app.fetch)).listen(port, '127.0.0.1')`,
   ],
-])('%s serves a charge, its state and a webhook', { timeout: 60_000 }, async (name, user, listen) => {
+])('%s serves a charge, its state and a webhook', { timeout: 60_000 }, async (name, user, app, listen) => {
   // Inside the repository, so that the packages resolve.
   const folder = join(repositoryRoot, '.cache/frameworks')
   mkdirSync(folder, { recursive: true })
-  writeFileSync(join(folder, `${name}.ts`), [definePayments(user), findRecipe(name), listen].join('\n'))
+  writeFileSync(join(folder, `${name}.ts`), [definePayments(user), app, listen].join('\n'))
   await expectServes(folder, [...nodeArguments, `${name}.ts`])
 })
 

@@ -29,13 +29,13 @@ afterAll(() => mongod?.stop())
 for (const version of ['mongoose', 'mongoose-5']) {
   describe(`on ${version}`, () => {
     test("the checkout's claim and its report of an unknown payment wait for the flush", async () => {
-      const { handlers, writes } = await runGuide<'charge' | 'onUnknownPayment'>(version, {
+      const { handlers, writes } = await runGuide<'markPaid' | 'onUnknownPayment'>(version, {
         page: 'docs/recipes/checkout-mongoose.md',
         markers: ['onUnknownPayment'],
-        result: '{ ...billing.onSettled, ...webhook }',
+        result: '{ ...invoices, ...webhook }',
       })
 
-      await handlers.charge({ status: 'succeeded', operationId: ID, receipt: PAYMENT })
+      await handlers.markPaid(ID, { ...PRICE, paymentId: PAYMENT.id })
       await handlers.onUnknownPayment({ ...PAYMENT, id: 'payment-2' })
 
       expect(writes).toEqual(['Order waited', 'UnknownPayment waited'])
@@ -98,6 +98,7 @@ async function runGuide<Name extends string>(
     express: Object.assign(() => app, { json: noop }),
     billonce: { createBillingClient: returnLastArgument },
     'billonce/checkout': { checkoutRoutes: returnLastArgument, checkoutWebhook: returnLastArgument, razorpay: noop },
+    'billonce/invoices': { defineInvoices: returnLastArgument },
     'billonce/stores/mongodb': { mongoJournal: noop },
     'billonce/stripe': { stripePayments: (options: object) => ({ ...options, cancel: () => 'canceled' }) },
     './shop': shop,

@@ -18,7 +18,7 @@ import { runBlock } from './run-block.ts'
 const { pool, readInvoice, updateInvoice } = useInvoices()
 virtualTime()
 
-const PAGES = ['docs/recipes/payment-link.md', 'docs/recipes/checkout-provider.md', 'docs/guides/worker/backend.md']
+const PAGES = ['docs/recipes/payment-link.md', 'docs/recipes/checkout-provider.md', 'docs/guides/worker/invoices.md']
 const BLOCKS = ["name: 'cards'", 'postgresJournal(', 'chargeInvoice', 'checkoutRoutes(']
 const ID = 'order-991'
 const LINK = `https://shop.example/invoices/${ID}`

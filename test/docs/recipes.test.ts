@@ -1,21 +1,16 @@
-/** Every recipe is in the index, from which the site builds its sidebar, and has a test that runs its code. */
+/** Every recipe has a test that runs its code. */
 import { existsSync, globSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { expect, test } from 'vitest'
 import { repositoryRoot } from '../support/bundle.ts'
-import { readFile } from './markdown.ts'
 
 /** For each recipe, a file in test/ that runs its code and asserts the result. Compiling the code is not enough. */
 const RUN_BY = {
   'aws-lambda': 'docs/serverless',
   axios: 'docs/own-api',
-  'browser-dialect': 'docs/browser-client',
-  'cart-with-card-tokens': 'docs/checkout-cart-sql',
-  'catch-errors': 'docs/errors-and-events',
   'changed-base-url': 'docs/troubleshooting',
   'checkout-mongoose': 'docs/checkout-mongoose',
   'checkout-provider': 'docs/card-providers',
-  'checkout-with-client': 'docs/checkout-browser',
   'cloudflare-worker': 'docs/serverless',
   'compare-payments': 'docs/compare-payments',
   'copy-entries': 'docs/copy-journals',
@@ -33,7 +28,6 @@ const RUN_BY = {
   'job-queues': 'docs/alert-checks',
   'lago-seats': 'usage/usage',
   'offline-till': 'docs/offline',
-  'another-card': 'docs/another-card',
   'payment-link': 'docs/payment-link',
   'reconcile-checkout': 'docs/card-providers',
   'renewals-job': 'docs/saved-cards',
@@ -64,13 +58,6 @@ const recipes = globSync('docs/recipes/*.md', { cwd: repositoryRoot })
   .map((path) => basename(path, '.md'))
   .filter((name) => name !== 'README')
   .toSorted()
-
-test('the index lists every recipe once', () => {
-  const listed = readFile('docs/recipes/README.md').match(/(?<=^- \[.+\]\()[\w-]+(?=\.md\))/gm)
-
-  expect(recipes).toContain('renewals-job')
-  expect(listed?.toSorted()).toEqual(recipes)
-})
 
 test('every recipe names a test that runs it', () => {
   const isMissing = (name: string): boolean => !existsSync(join(repositoryRoot, `test/${name}.test.ts`))

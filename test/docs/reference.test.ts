@@ -102,11 +102,6 @@ test('every error code in the source, including the command line, has a row', ()
   expect(codes.filter((code) => !known.has(code))).toEqual([])
 })
 
-test('every reason of RevisionRefusedError has a row', () => {
-  const documented = readRows('try-again.md', '`reason`', 'When the call throws').flat()
-  expect(documented.toSorted()).toEqual(listValues('RevisionRefusedError', 'reason').toSorted())
-})
-
 test.each([
   ['src/core/events.ts', 'BillingEvent'],
   ['src/addons/stripe/events.ts', 'Step'],

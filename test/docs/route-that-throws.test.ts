@@ -2,9 +2,11 @@
 import { apiDialect, memoryJournal } from 'billonce'
 import { expect, test, vi } from 'vitest'
 import { settled, virtualTime } from '../support/world.ts'
+import { useInvoices } from './invoices.ts'
 import { createKillable } from './killable.ts'
 import { runBlock } from './run-block.ts'
 
+const { defineGuideInvoices } = useInvoices()
 virtualTime()
 
 const useKey = (code: string): string => code.replace(/ +lookUp: .*/, '').replace('  writes: {', 'lookUp, $&')
@@ -22,7 +24,7 @@ test.for([
     }
 
     const isFound = url === `https://shop.example/api/payments/by-key/${chargedKeys[0]}`
-    const payment = { ref: 'pay_7', state: 'paid', total: 19.99, currency: 'usd' }
+    const payment = { ref: 'pay_7', state: 'paid', total: 50, currency: 'usd' }
     if (url.endsWith('/payments?order=order-991')) return Response.json([{ ...payment, order: 'order-991' }])
     return isFound ? Response.json(payment) : new Response(null, { status: 404 })
   }
@@ -30,15 +32,15 @@ test.for([
   const scope = {
     ...createKillable(memoryJournal(), fetch),
     apiDialect,
-    shipOrder,
+    invoices: await defineGuideInvoices({ shipOrder }),
     process: { env: { BILLING_TOKEN: 'token' } },
   }
 
   const paying = runBlock(
     ['docs/look-ups.md', 'docs/guides/own-api/your-own-api.md'],
-    ['const lookUp', 'function payOrder'],
+    ['const lookUp', 'polls pending payments'],
     scope,
-    "payOrder({ id: 'order-991', amount: 1999 }, 'tok_1')",
+    "invoices.collect(billing, 'order-991')",
     edit,
   )
 

@@ -1,4 +1,5 @@
 /** Runs code blocks of the docs in this process. */
+import { failoverSettings } from 'billonce/postgres'
 import ts from 'typescript'
 import { blocksOf, examplesOf, textOf } from './markdown.ts'
 import { transpile } from './transpile.ts'
@@ -26,7 +27,8 @@ export async function runBlock<T>(
     return block.code.replace(/^(?:import .*$|export )/gm, '')
   })
   const code = transpile(edit(sources.join('\n')), { target: ts.ScriptTarget.ES2022 })
+  const globals = { failoverSettings, ...scope }
   // oxlint-disable-next-line typescript/no-implied-eval -- the code is the manual's
-  const run = new Function(...Object.keys(scope), `return (async () => {${code}; return ${result}})()`)
-  return (await run(...Object.values(scope))) as T
+  const run = new Function(...Object.keys(globals), `return (async () => {${code}; return ${result}})()`)
+  return (await run(...Object.values(globals))) as T
 }

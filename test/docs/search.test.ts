@@ -1,4 +1,4 @@
-/** The README's client, with the worker guide's route for usage, through an outage that outlasts the keys. */
+/** The clients of the README and of the usage guide, through an outage that outlasts the keys. */
 // @module-tag full
 import { apiDialect, memoryJournal } from 'billonce'
 import { findAlerts, recordEvidence } from 'billonce/admin'
@@ -64,15 +64,16 @@ async function setUp(kind: 'charge' | 'usage', outage: 'down' | 'down-after-next
     apiDialect,
     defineInvoices,
     pool,
+    Pool: Object,
+    postgresJournal() {},
     shipOrder: (id: string) => shipped.push(id),
     process: { env: { BILLING_TOKEN: 'token' } },
   }
   const { billing, invoices } = await runBlock<{ billing: BillingClient; invoices: Invoices }>(
-    ['README.md', 'docs/guides/worker/backend.md'],
-    ['const usage = {\n', 'apiDialect('],
+    kind === 'charge' ? 'README.md' : 'docs/guides/worker/usage.md',
+    'apiDialect(',
     scope,
-    '{ billing, invoices }',
-    (code) => code.replace(/usage: \{ path.*/, 'usage,'),
+    kind === 'charge' ? '{ billing, invoices }' : '{ billing }',
   )
 
   async function sell(id: string): Promise<void> {

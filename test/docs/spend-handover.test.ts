@@ -38,7 +38,9 @@ async function openJob({ billing }: Tab, isPaid?: boolean) {
   // The button of a killed tab logs that its journal does not respond.
   const console = { error() {} }
   const scope = { billing, job, button, output, console, createOperationStore, describeOperationState }
-  await runBlock(GUIDE, 'button.onclick', scope, 'undefined', (code) => code.replace('amount: 5', `amount: ${PRICE}`))
+  await runBlock('docs/guides/mobile/credits.md', 'button.onclick', scope, 'undefined', (code) =>
+    code.replace('amount: 5', `amount: ${PRICE}`),
+  )
   await advanceTime(1000)
 
   return {

@@ -1,4 +1,4 @@
-/** What "Credits and top-ups" in docs/guides/mobile/offline-apps.md adds, in words, to the guide's server. */
+/** What docs/guides/mobile/credits.md adds, in words, to the guide's server. */
 import { createCredits } from 'billonce/credits'
 import { createInbox, declined } from 'billonce/inbox'
 import { blocksOf, readFile } from './markdown.ts'

@@ -14,7 +14,7 @@ export interface CheckoutOrder {
   readonly amount: number
   /**
    * Whether an `amount` of 0 is meant, as with a full coupon. A click then completes the order without the provider,
-   * and `onSettled` gets a receipt with the `id` `free`. Otherwise the page gets `not-possible`, and the order can be
+   * and `markPaid` gets the `paymentId` `free`. Otherwise the page gets `not-possible`, and the order can be
    * paid once it has a price. With any other amount, the field is ignored.
    *
    * Do not derive it from the amount, or an empty cart is completed for free, and can never be paid.

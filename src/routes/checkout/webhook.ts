@@ -71,11 +71,11 @@ type Status = typeof DONE | typeof SEND_AGAIN
 
 /**
  * Creates the webhook for Checkout.com, Mollie, Paystack, Razorpay or Square. For each event, it asks the provider about
- * the payment and runs the client's `onSettled`, so an order ships at once even if the customer has closed the tab.
+ * the payment and runs your `onPaid`, so an order ships at once even if the customer has closed the tab.
  *
  * It needs no secret, because a made-up event causes at most a look-up. Serve it at a fixed path that cannot be guessed.
  *
- * Keep `onSettled` and `onUnknownPayment` quick. Razorpay counts a delivery that takes over five seconds as failed, and
+ * Keep `onPaid` and `onUnknownPayment` quick. Razorpay counts a delivery that takes over five seconds as failed, and
  * disables a webhook after 24 hours of failures.
  *
  * @param billing the client of your `checkoutRoutes`

@@ -1,4 +1,4 @@
-/** The page of docs/guides/mobile/offline-apps.md, built from its code blocks, in Chromium. */
+/** The page of docs/guides/mobile/credits.md, built from its code blocks, in Chromium. */
 import type { ApiDialectOptions } from 'billonce'
 import { transform } from 'esbuild'
 import { expect } from 'vitest'
@@ -26,7 +26,9 @@ export function readBlock(marker: string, page = PAGE): string {
 
 /** @param signIn the code that comes before the client, and defines `credentials` */
 export async function buildPage(signIn: readonly string[], options: Partial<ApiDialectOptions> = {}): Promise<string> {
-  const source = [...signIn, readBlock('const dialect'), readBlock('const spend')]
+  const api = readBlock('const dialect', 'test/docs/given/credits-api.txt')
+  const button = readBlock('const spend', 'docs/guides/mobile/credits.md')
+  const source = [...signIn, api, readBlock('createBillingClient('), button]
     .join('\n')
     .replace(/baseUrl: '.*?'/, "baseUrl: location.origin + '/api'")
     .replace('apiDialect({', `apiDialect({ ...${JSON.stringify(options)},`)

@@ -1,6 +1,6 @@
 /**
  * A minimal worker for the lifecycle tests: it calls start() and queues usage. With `drain`, it installs the SIGTERM
- * handler from docs/guides/worker/backend.md. With `stay`, it stays alive for a minute.
+ * handler from docs/guides/worker/invoices.md. With `stay`, it stays alive for a minute.
  *
  * node life.ts <journal> <url> <operations> [drain|stay]
  */
