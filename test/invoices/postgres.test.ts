@@ -1,4 +1,4 @@
-import { postgresJournal } from 'billonce/postgres'
+import { enqueueIn, postgresJournal } from 'billonce/postgres'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { newDatabase } from '../support/postgres.ts'
@@ -68,4 +68,28 @@ test.for(['text', 'uuid', 'integer'])('a charge for no invoice throws if the col
   await expect(shop.charge('own', { operationId: 'top-up-1' })).rejects.toThrow('isInvoice')
 
   expect(shop.api.requests).toBe(0)
+})
+
+test('ships a charge that is enqueued in the transaction that inserts its invoice', async () => {
+  await pool.query(`DROP TABLE IF EXISTS invoices;
+    CREATE TABLE invoices (status text, amount integer, currency text, "paymentId" text)`)
+  const shop = openShop({
+    driver: 'client',
+    table: {
+      load: async () => (await pool.query('SELECT * FROM invoices')).rows[0],
+      markPaid: (_id, { paymentId }) =>
+        pool.query(`UPDATE invoices SET status = 'paid', "paymentId" = $1`, [paymentId]),
+    },
+  })
+  const charge = { amount: 5000, currency: 'usd', paymentMethod: 'own' }
+
+  const transaction = await pool.connect()
+  onTestFinished(() => transaction.release())
+  await transaction.query("BEGIN; INSERT INTO invoices VALUES ('open', 5000, 'usd')")
+  await shop.run((billing) => enqueueIn(billing, transaction, 'charge', charge, { operationId: ID }))
+  await transaction.query('COMMIT')
+  await shop.work()
+
+  expect(shop.api.charged).toEqual(['own 5000'])
+  expect(shop.calls).toEqual(['paid'])
 })
