@@ -3,6 +3,8 @@ import { readFileSync } from 'node:fs'
 
 export type Flow = 'hosted' | 'card'
 
+export type ProviderStatus = 'open' | 'paid' | 'failed' | 'expired'
+
 export interface Price {
   readonly amount: number
   readonly currency: string
@@ -19,6 +21,11 @@ const CARDS = `<fieldset>
   <label><input type="radio" name="card" value="3ds"> •••• 3220 <small>needs 3-D Secure</small></label>
   <label><input type="radio" name="card" value="ok"> •••• 4242 <small>pays at once</small></label>
 </fieldset>`
+const RESULTS = {
+  paid: '<output class="paid">Confirmed. You can close this tab.</output>',
+  failed: '<output class="declined">This challenge has failed. It has charged nothing.</output>',
+  expired: '<output class="declined">This challenge has expired. It has charged nothing.</output>',
+}
 const NEW_ORDER = '<span>New order: <a href="/hosted">hosted page</a> or <a href="/card">card form</a></span>'
 const STYLE = readFileSync(new URL('style.css', import.meta.url), 'utf8')
 
@@ -28,8 +35,8 @@ export function renderCheckout(flow: Flow, order: string, price: Price): string 
     `<p class="item"><span>Cast-iron teapot<small>Order ${escapeHtml(order)}</small></span><b>${formatPrice(price)}</b></p>
     <form onsubmit="return false" data-flow="${flow}" data-order="${escapeHtml(order)}" data-amount="${price.amount}" data-currency="${price.currency}">
       ${flow === 'card' ? CARDS : ''}
-      <button disabled>Pay ${formatPrice(price)}</button>
-      <output></output>
+      <button aria-disabled="true">Pay ${formatPrice(price)}</button>
+      <output tabindex="-1"></output>
       <a class="button" hidden>Continue to your bank</a>
     </form>
     <nav><a href="/office" target="_blank">Watch charges and parcels</a>${NEW_ORDER}</nav>
@@ -37,16 +44,17 @@ export function renderCheckout(flow: Flow, order: string, price: Price): string 
   )
 }
 
-export function renderProviderPage(flow: Flow, order: string, price: Price, isPaid: boolean): string {
+export function renderProviderPage(flow: Flow, order: string, price: Price, status: ProviderStatus): string {
   const question = `<form method="post">
       <label><input type="checkbox" name="loseWebhook"> Lose the webhook</label>
       <button>Confirm</button>
+      ${flow === 'card' ? '<button name="fail" value="yes" class="secondary">Fail the challenge</button>' : ''}
     </form>`
   const [title, subtitle] = flow === 'hosted' ? ['Payment provider', 'Hosted page'] : ['Your bank', '3-D Secure']
   return renderPage(
     title,
     `<p class="item"><span>Payment to the tea shop<small>${subtitle}</small></span><b>${formatPrice(price)}</b></p>
-    ${isPaid ? '<output class="paid">Confirmed. You can close this tab.</output>' : question}
+    ${status === 'open' ? question : RESULTS[status]}
     <nav>
       <a href="/office" target="_blank">Watch charges and parcels</a>
       <a href="../orders/${encodeURIComponent(order)}">Return to the shop</a>
