@@ -1,6 +1,7 @@
 /** The developer panel: switches for the API's faults, support's side, the ledger, and the events of this page's client. */
 import type { BillingEvent } from 'billonce'
 import { getSiteName } from './accounts.ts'
+import type { ReportResult } from './alerts.ts'
 import type { ApiState, FaultName, PanelAction, ReportSummary, RequestSummary } from './dev-api.ts'
 import { byId, element, setText } from './dom.ts'
 
@@ -17,12 +18,13 @@ export interface DevPanel {
   logEvent(event: BillingEvent): void
 }
 
-/** @param reportNow reports the phone's visits, however short their wait has been */
-export function setUpDevPanel(reportNow: () => Promise<void>): DevPanel {
+/** @param reportNow reports the phone's visits, however short their wait. `undefined` means that storage failed */
+export function setUpDevPanel(reportNow: () => Promise<ReportResult | undefined>): DevPanel {
   const sheet = byId('dev-panel-sheet', HTMLDialogElement)
   const requests = byId('dev-panel-requests', HTMLElement)
   const events = byId('dev-panel-events', HTMLElement)
   const reports = byId('dev-panel-reports', HTMLElement)
+  const reportResult = byId('dev-panel-report-result', HTMLElement)
   let shownReports = ''
   const eventRows: HTMLElement[] = []
   const switches = new Map(
@@ -74,12 +76,19 @@ export function setUpDevPanel(reportNow: () => Promise<void>): DevPanel {
   }
   let timer: ReturnType<typeof setInterval> | undefined
   byId('open-dev-panel', HTMLButtonElement).addEventListener('click', () => {
+    setText(reportResult, '')
     sheet.showModal()
     void sync()
     clearInterval(timer)
     timer = setInterval(() => void sync(), POLL_MS)
   })
-  byId('dev-panel-report', HTMLButtonElement).addEventListener('click', () => void reportNow().then(() => sync()))
+  const reportAll = async (): Promise<void> => {
+    setText(reportResult, 'Reporting…')
+    setText(reportResult, describeReport(await reportNow()))
+    reportResult.scrollIntoView({ block: 'nearest' })
+    await sync()
+  }
+  byId('dev-panel-report', HTMLButtonElement).addEventListener('click', () => void reportAll())
   sheet.addEventListener('close', () => clearInterval(timer))
 
   return {
@@ -90,6 +99,18 @@ export function setUpDevPanel(reportNow: () => Promise<void>): DevPanel {
       events.replaceChildren(...eventRows)
     },
   }
+}
+
+function describeReport(result: ReportResult | undefined): string {
+  if (!result) return 'The report has failed, because the browser’s storage is unavailable.'
+
+  const { reported, failed } = result
+  if (failed > 0) {
+    const visits = failed === 1 ? '1 visit' : `${failed} visits`
+    return `${visits} could not be reported. The API must be reachable, and a user signed in.`
+  }
+  if (reported === 0) return 'There is nothing new to report.'
+  return reported === 1 ? '1 visit was reported.' : `${reported} visits were reported.`
 }
 
 function createReportRow(report: ReportSummary, book: () => void): HTMLElement {

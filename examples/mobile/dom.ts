@@ -34,6 +34,16 @@ export function setText(node: Element, text: string): void {
   if (node.textContent !== text) node.textContent = text
 }
 
+const DOUBLE_TAP_MS = 400
+let tapTimer: ReturnType<typeof setTimeout> | undefined
+
+/** Call this when a tap replaces what is on the screen. A double tap would otherwise press whatever is there now. */
+export function ignoreSecondTap(): void {
+  document.body.classList.add('ignores-taps')
+  clearTimeout(tapTimer)
+  tapTimer = setTimeout(() => document.body.classList.remove('ignores-taps'), DOUBLE_TAP_MS)
+}
+
 /** Prevents overlapping runs. Calls during a run share one follow-up run. */
 export function coalesce(run: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined

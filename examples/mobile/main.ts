@@ -1,12 +1,13 @@
 /** The entry point of the page. The billing code is in billing.ts, visits.ts and session.ts. */
-import { NotCancelableError } from 'billonce'
+import { NotCancelableError, RevisionRefusedError } from 'billonce'
 import { retryOperation } from 'billonce/admin'
 import { setUpAccountSheet } from './account-sheet.ts'
 import type { Account } from './accounts.ts'
 import { reportAlerts } from './alerts.ts'
+import type { ReportResult } from './alerts.ts'
 import { setUpDevPanel } from './dev-panel.ts'
 import { setUpVisitForm } from './visit-form.ts'
-import { byId, setText } from './dom.ts'
+import { byId, element, ignoreSecondTap, setText } from './dom.ts'
 import { createSessionManager } from './session.ts'
 import type { Snapshot } from './session.ts'
 import { setUpVisitList } from './visit-list.ts'
@@ -14,7 +15,10 @@ import { getStatusBar } from './labels.ts'
 import { METER } from './visits.ts'
 import type { Visit } from './visits.ts'
 
+const TOAST_MS = 6_000
+
 const bar = byId('bar', HTMLElement)
+const toast = byId('toast', HTMLElement)
 const sendNow = byId('send-now', HTMLButtonElement)
 const devPanel = setUpDevPanel(() => report(0))
 const session = createSessionManager(show, showUserChange)
@@ -34,6 +38,9 @@ const form = setUpVisitForm({
 })
 let shownScope: string | undefined
 let stopLogging = (): void => {}
+/** The waiting store lists a rejection a second late, so its toast waits until the list agrees with it. */
+let rejectedAgainId: string | undefined
+let toastTimer: ReturnType<typeof setTimeout> | undefined
 
 function show(snapshot: Snapshot | undefined): void {
   if (shownScope !== snapshot?.account.scope) {
@@ -41,6 +48,8 @@ function show(snapshot: Snapshot | undefined): void {
     stopLogging()
     stopLogging = session.current?.billing.subscribe((event) => devPanel.logEvent(event)) ?? stopLogging
     form.reset()
+    hideToast()
+    ignoreSecondTap()
     // The report needs a signed-in user, who may leave again within the hour.
     if (document.body.dataset['signedIn'] === 'false') void report()
   }
@@ -67,16 +76,27 @@ function show(snapshot: Snapshot | undefined): void {
   )
   form.show(snapshot)
   list.show(snapshot)
+
+  // After a second rejection, the list looks as it did before the tap.
+  const resent = snapshot.visits.find(({ id }) => id === rejectedAgainId)
+  if (resent?.status === 'rejected') {
+    rejectedAgainId = undefined
+    showToast(`Not accepted again. ${resent.message}`)
+  }
 }
 
-sendNow.addEventListener('click', () => {
-  sendNow.disabled = true
-  session
-    .sendNow()
-    // The status bar shows the result.
-    .catch(() => {})
-    .finally(() => (sendNow.disabled = false))
-})
+sendNow.addEventListener('click', () => void tryNow())
+
+async function tryNow(): Promise<void> {
+  // `disabled` would take the keyboard focus away.
+  if (sendNow.ariaDisabled === 'true') return
+  sendNow.ariaDisabled = 'true'
+  hideToast()
+
+  const isDone = await session.sendNow().catch(() => false)
+  sendNow.ariaDisabled = 'false'
+  if (!isDone) showToast('Still not confirmed. This phone keeps trying.')
+}
 
 /** A saved visit may have reached the server. Only `cancel` can tell whether it is too late. */
 async function withdraw({ id }: Visit): Promise<void> {
@@ -95,11 +115,21 @@ async function withdraw({ id }: Visit): Promise<void> {
 async function sendAgain({ id }: Visit): Promise<void> {
   const billing = session.current?.billing
   if (!billing) return
+  hideToast()
 
   // Without `keepAlert`, a second rejection would count as handled, and the unbilled visit would leave the list.
-  // The list also shows the result if this call fails.
   const decision = { by: 'the signed-in user', why: 'pressed Send again', keepAlert: true }
-  await retryOperation(billing, { kind: 'usage', subject: METER, operationId: id }, decision).catch(() => {})
+  try {
+    const outcome = await retryOperation(billing, { kind: 'usage', subject: METER, operationId: id }, decision)
+    if (outcome.status !== 'rejected') return
+
+    rejectedAgainId = id
+    await session.refresh()
+  } catch (error) {
+    // An earlier tap or another tab has already sent it again.
+    if (error instanceof RevisionRefusedError && error.reason === 'nothing-to-retry') return
+    showToast('Could not send it again.')
+  }
 }
 
 function showUserChange(next: Account | undefined): void {
@@ -108,15 +138,29 @@ function showUserChange(next: Account | undefined): void {
 }
 
 /** Alerts stay in the journal, so the next report makes up for one that fails. */
-async function report(olderThanMs?: number): Promise<void> {
-  await reportAlerts(olderThanMs).catch(() => {})
+async function report(olderThanMs?: number): Promise<ReportResult | undefined> {
+  const result = await reportAlerts(olderThanMs).catch(() => undefined)
   await session.refresh()
+  return result
+}
+
+/** Shows the result of a tap that changes nothing else on the screen. Unlike a notice, it does not interrupt the user. */
+function showToast(text: string): void {
+  // A new element is animated and announced even if the text is the same.
+  toast.replaceChildren(element('span', {}, text))
+  clearTimeout(toastTimer)
+  toastTimer = setTimeout(hideToast, TOAST_MS)
+}
+
+function hideToast(): void {
+  toast.replaceChildren()
 }
 
 function showNotice(title: string, text: string): void {
   setText(byId('notice-title', HTMLElement), title)
   setText(byId('notice-text', HTMLElement), text)
   byId('notice', HTMLDialogElement).showModal()
+  ignoreSecondTap()
 }
 
 // Besides Escape, a sheet's close button and a tap on the backdrop close it.

@@ -35,8 +35,8 @@ export interface SessionManager {
   refresh(): Promise<void>
   /** Resolves once the visit is on disk. */
   record(visit: NewVisit): Promise<void>
-  /** Sends the waiting visits without their backoff. */
-  sendNow(): Promise<void>
+  /** Sends the waiting visits without their backoff. Resolves to `false` if one of them is still unconfirmed. */
+  sendNow(): Promise<boolean>
   /** Sends the user's last visits, and then signs them out. */
   signOut(): Promise<void>
 }
@@ -143,7 +143,8 @@ export function createSessionManager(
       await refresh()
     },
     async sendNow() {
-      await current?.billing.resume({ deadlineMs: 20_000 })
+      const summary = await current?.billing.resume({ deadlineMs: 20_000 })
+      return !summary || summary.waiting + summary.failed === 0
     },
     async signOut() {
       isSigningOut = true

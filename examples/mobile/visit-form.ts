@@ -2,7 +2,7 @@
 import { randomOperationId } from 'billonce'
 import { getSiteName } from './accounts.ts'
 import type { Site } from './accounts.ts'
-import { byId, element, icon, setText } from './dom.ts'
+import { byId, element, icon, ignoreSecondTap, setText } from './dom.ts'
 import type { Snapshot } from './session.ts'
 import type { NewVisit, Visit } from './visits.ts'
 import { formatMinutes, getStatus } from './labels.ts'
@@ -50,8 +50,11 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
   let shown: Visit | undefined
 
   const readMinutes = (): number | undefined => {
+    // `Number` alone would also accept `1e3` and `0x10`.
+    if (!/^\d+$/.test(minutes.value.trim())) return undefined
+
     const number = Number(minutes.value)
-    return Number.isSafeInteger(number) && number >= 1 && number <= MAX_MINUTES ? number : undefined
+    return number >= 1 && number <= MAX_MINUTES ? number : undefined
   }
   const showValue = (): void => {
     const now = readMinutes()
@@ -78,6 +81,7 @@ export function setUpVisitForm(actions: VisitFormActions): VisitForm {
     problem.hidden = text === ''
   }
   const toggle = (): void => {
+    if (form.hidden !== isRecorded) ignoreSecondTap()
     form.hidden = isRecorded
     done.hidden = !isRecorded
   }

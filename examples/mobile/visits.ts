@@ -14,7 +14,12 @@ export interface NewVisit {
 
 export type Visit = NewVisit &
   (
-    | { readonly status: WaitingStatus | 'withdrawn' | 'handed-over' }
+    | {
+        readonly status: WaitingStatus
+        /** The office has a copy, and may book it before this phone has delivered it. */
+        readonly isReported?: boolean
+      }
+    | { readonly status: 'withdrawn' | 'handed-over' }
     | { readonly status: 'rejected'; readonly message: string }
     | { readonly status: 'booked'; readonly receiptId: string }
   )
@@ -52,12 +57,18 @@ export function mergeVisits(shown: readonly Visit[], waiting: readonly Visit[], 
   // A booked visit leaves the store before `onSettled` adds it to the history. Keep its row, or it would blink.
   const visits = [...shown.filter(isWaiting), ...waiting, ...history]
   const latestById = new Map(visits.map((visit) => [visit.id, visit]))
+
+  // A report does not stop the delivery, so a visit that the store still lists as waiting stays so.
+  for (const visit of waiting.filter(isWaiting)) {
+    if (latestById.get(visit.id)?.status === 'handed-over') latestById.set(visit.id, { ...visit, isReported: true })
+  }
+
   return [...latestById.values()].sort((a, b) => b.endedAtMs - a.endedAtMs)
 }
 
 /** Whether a result is still expected. */
-export function isWaiting({ status }: Visit): boolean {
-  return status === 'saved' || status === 'needs-sign-in' || status === 'accepted'
+export function isWaiting(visit: Visit): visit is Visit & { readonly status: Exclude<WaitingStatus, 'stuck'> } {
+  return visit.status === 'saved' || visit.status === 'needs-sign-in' || visit.status === 'accepted'
 }
 
 export function needsAttention({ status }: Visit): boolean {
