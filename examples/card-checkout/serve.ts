@@ -7,6 +7,7 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { findAlerts } from 'billonce/admin'
 import { checkoutCom, mollie } from 'billonce/checkout'
 import { createFakeProvider } from 'billonce/testing'
 import { build } from 'esbuild'
@@ -31,10 +32,11 @@ export async function startExample(port = 0) {
   })
   app.get('/', (_, res) => res.redirect('/hosted'))
   app.get('/page.js', (_, res) => res.type('js').send(script))
-  app.get('/office', (_, res) => {
+  app.get('/office', async (_, res) => {
     const charges = shops.flatMap((shop) => shop.listCharges())
     const parcels = shops.flatMap((shop) => shop.parcels)
-    res.set('Refresh', '2').send(renderOffice(charges, parcels))
+    const alerts = await Promise.all(shops.map((shop) => findAlerts(shop.billing)))
+    res.set('Refresh', '2').send(renderOffice(charges, parcels, alerts.flat()))
   })
 
   const close = async (): Promise<void> => {

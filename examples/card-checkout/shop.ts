@@ -58,5 +58,5 @@ export function createShop(provider: Provider, webhookPath: string, journalPath:
     await billing.close()
     await journal.close()
   }
-  return { router, orders, parcels, close }
+  return { billing, router, orders, parcels, close }
 }

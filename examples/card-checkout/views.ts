@@ -1,5 +1,6 @@
 /** The HTML of the checkout, the provider's page and the back office. */
 import { readFileSync } from 'node:fs'
+import type { Alert } from 'billonce/admin'
 
 export type Flow = 'hosted' | 'card'
 
@@ -62,17 +63,23 @@ export function renderProviderPage(flow: Flow, order: string, price: Price, stat
   )
 }
 
-export function renderOffice(charges: readonly Charge[], parcels: readonly string[]): string {
+export function renderOffice(charges: readonly Charge[], parcels: readonly string[], alerts: readonly Alert[]): string {
   const rows = charges.map(
     ({ id, order, ...price }) =>
       `<li class="item"><span>Order ${escapeHtml(order)}<small>${id}</small></span><b>${formatPrice(price)}</b></li>`,
   )
+  const alertRows = alerts.map((alert) => {
+    const subject = 'operationId' in alert ? `Order ${escapeHtml(alert.operationId)}` : 'The journal'
+    return `<li class="item"><span>${subject}</span><b>${alert.reason}</b></li>`
+  })
   return renderPage(
     'Back office',
     `<h2>Charges at the provider: ${charges.length}</h2>
     <ul>${rows.join('')}</ul>
     <h2>Parcels shipped: ${parcels.length}</h2>
     <ul>${parcels.map((order) => `<li class="item">Order ${escapeHtml(order)}</li>`).join('')}</ul>
+    <h2>Alerts: ${alerts.length}</h2>
+    <ul>${alertRows.join('')}</ul>
     <nav><small>This page updates itself.</small>${NEW_ORDER}</nav>`,
   )
 }

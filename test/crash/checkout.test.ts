@@ -121,7 +121,7 @@ describe.runIf(findBrowser('chromium'))('a page that waits in Chromium', { tags:
       ['ok', 'paid'],
     ]) {
       // A poll can show the last result while `pay()` still waits for its retry, which would kill the next server.
-      await page.waitForSelector('button:enabled')
+      await page.waitForSelector('button[aria-disabled="false"]')
       await server.kill()
       const doomed = await startDoomed(moment, { port })
       await page.check(`[value="${token}"]`)
