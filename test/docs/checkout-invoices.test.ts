@@ -102,6 +102,38 @@ describe.for(FLOWS)('with $name and no webhook', (flow) => {
   })
 })
 
+test.for(['old', 'new'])('names the payment that has shipped, if the %s session is paid first', async (first) => {
+  const { provider, click, parcels, listAlerts, read } = await setUp(HOSTED)
+  await click()
+  await pglite.exec('UPDATE orders SET amount = 5400')
+  await click('hosted', 5400)
+
+  for (const session of first === 'old' ? provider.payments : provider.payments.toReversed()) {
+    provider.pay(session)
+    await advanceTime(10 * MINUTE_MS)
+  }
+
+  expect(parcels).toEqual(['991'])
+  expect(await listAlerts()).toEqual(['not-owed'])
+  expect(await read()).toMatchObject({ status: 'succeeded', amount: 5400, payment: provider.latest.id })
+})
+
+test('does not show a held payment as paid when its order is open again, until support keeps it', async () => {
+  const { provider, click, parcels } = await setUp(HOSTED)
+  await click()
+  await pglite.exec("UPDATE orders SET status = 'void'")
+  provider.pay()
+  await advanceTime(5 * MINUTE_MS)
+
+  await pglite.exec("UPDATE orders SET status = 'open'")
+  expect(await click()).toBe('other-payment')
+
+  await pglite.exec("UPDATE orders SET status = 'paid'")
+  expect(await click()).toBe('succeeded')
+  expect(provider.payments).toHaveLength(1)
+  expect(parcels).toEqual([])
+})
+
 describe('a card that meets an outage', () => {
   test('is charged once after a decline and a lost response', async () => {
     const { provider, click, expectShippedOnce } = await setUp(TOKEN)
@@ -260,6 +292,8 @@ async function setUp({ Fake, dialect, paymentMethod }: (typeof FLOWS)[number], p
 
   const click = (card: string = paymentMethod, amount = 4900) =>
     settled(sendFromPage(server!.routes, '991', { amount, paymentMethod: createToken(card) }))
+  const read = async () =>
+    (await settled(server!.routes.handle(new Request('https://shop.example/charges/991')))).json()
   const listAlerts = async () => (await settled(findAlerts(server!.billing))).map(({ reason }) => reason)
   async function expectShippedOnce(): Promise<void> {
     expect(parcels).toEqual(['991'])
@@ -267,5 +301,5 @@ async function setUp({ Fake, dialect, paymentMethod }: (typeof FLOWS)[number], p
     expect(await findOrder()).toMatchObject({ status: 'paid', payment_id: provider.charges[0]?.id })
     expect(await listAlerts()).toEqual([])
   }
-  return { provider, database, parcels, shipOrder, flagForReview, deploy, click, listAlerts, expectShippedOnce }
+  return { provider, database, parcels, shipOrder, flagForReview, deploy, click, read, listAlerts, expectShippedOnce }
 }

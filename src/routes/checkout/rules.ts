@@ -44,9 +44,14 @@ export type OrderState =
 export function decideOrderState(revisions: readonly JournalEntry[]): OrderState {
   const contradicted = revisions.find(({ contradiction }) => contradiction)
   if (contradicted) return { kind: 'open', entry: contradicted }
-  // If two payment sessions were paid, the handler has got the earlier payment first.
-  const [paid] = revisions.filter((entry) => entry.state === 'succeeded').sort((a, b) => a.settledAtMs - b.settledAtMs)
+
+  // If two payment sessions were paid, the handler has got the earlier payment first. But `invoices` may have held it.
+  const payments = revisions
+    .filter((entry) => entry.state === 'succeeded')
+    .sort((a, b) => a.settledAtMs - b.settledAtMs)
+  const paid = payments.find(({ notes }) => !notes?.isNotOwed) ?? payments[0]
   if (paid) return { kind: 'paid', entry: paid }
+
   const open = revisions.find(
     (entry) => entry.state !== 'rejected' && !(entry.state === 'accepted' && isPaymentSession(entry)),
   )
@@ -87,6 +92,14 @@ export function isOtherPayment(answer: PageAnswer | undefined, order: Price & { 
   const { amount, currency } = answer.payment
   const isUnpaid = order.paid === false || (order.paid === undefined && amount === 0)
   return isUnpaid && amount !== undefined && !isSamePrice({ amount, currency }, order)
+}
+
+/**
+ * Whether `invoices` has held this payment, and the order has since been reopened or got its price back. The price then
+ * matches, but the payment still ships nothing.
+ */
+export function isHeldAtSamePrice(entry: SucceededEntry, order: Price & { readonly paid?: unknown }): boolean {
+  return entry.notes?.isNotOwed === true && order.paid === false && hasPrice(entry, order)
 }
 
 export function answerOtherPayment({ amount, currency }: Partial<Received>): PageAnswer {
