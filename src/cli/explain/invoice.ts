@@ -15,10 +15,17 @@ const ENDS_BY_ITSELF = 'This alert ends within ten minutes of that, if a process
 const AFTER_NOT_APPLIED =
   'If you will bill it by hand, close the invoice before you record "not applied", or its next job charges the card too. Otherwise run that job afterwards, because billonce starts no payment by itself after such a decision.'
 
+export const CHECK_LOAD =
+  'If nothing has changed, check that load reads your primary database, that it returns the paymentId that markPaid has stored, and that your own webhook stores it too.'
+
 export const NOT_OWED: Advice = {
   summary: 'It was paid, but its invoice was closed, repriced or reopened before onPaid had succeeded.',
   checks: ["Look the payment up at the billing API. Its ID is the alert's detail. It may be refunded already."],
   choices: [
+    [
+      'If another payment or a transfer has paid the invoice, refund this payment unless it is refunded. Leave the invoice as it is. Then run this',
+      'acknowledge',
+    ],
     [
       "To keep it as the invoice's payment, mark the invoice as paid with that ID. Ship the order yourself unless it has shipped, because onPaid will not run. Then run this",
       'acknowledge',
@@ -28,9 +35,7 @@ export const NOT_OWED: Advice = {
       'acknowledge',
     ],
   ],
-  notes: [
-    'If the invoice has not changed, check that load reads your primary database, that it returns the paymentId that markPaid has stored, and that your own webhook stores it too.',
-  ],
+  notes: [CHECK_LOAD],
 }
 
 /** What is wrong with the invoice, by the alert's detail. */

@@ -8,11 +8,13 @@ import { ALERT_NAMES } from '../../../src/cli/explain/alert.ts'
 import { inlineSqliteThread } from '../../support/inline-thread.ts'
 import { casesOfRun } from '../../support/length.ts'
 import { lacksPostgres } from '../../support/postgres.ts'
-import { CHECKOUT_ROWS } from './checkout.ts'
+import { billonce } from '../cli.ts'
+import { CHECKOUT_ROWS, HOSTED_ROWS, openHostedCheckout } from './checkout.ts'
 import { INVOICE_ROWS } from './invoices.ts'
 import { OnCall } from './on-call.ts'
 import { OWN_API_ROWS } from './own-api.ts'
 import { GRANT_ROWS, INBOX_ROWS } from './postgres.ts'
+import { ORDER, travel } from './row.ts'
 import { SDK_ROWS } from './sdk.ts'
 import { SEARCH_ROWS } from './search.ts'
 import { REFUND_ROWS, STRIPE_ROWS } from './stripe.ts'
@@ -36,6 +38,7 @@ const ROWS = [
   INVOICE_ROWS,
   SEARCH_ROWS,
   CHECKOUT_ROWS,
+  HOSTED_ROWS,
   SDK_ROWS,
   STRIPE_ROWS,
   REFUND_ROWS,
@@ -88,3 +91,26 @@ test.for(ROWS_OF_RUN.map((row) => [row.steps[0]?.alert, row.name, row] as const)
     expect(await app.count(), 'after the rerun').toEqual(expected)
   },
 )
+
+test("show names a checkout's held payment beside the one that has shipped", { tags: 'full' }, async () => {
+  const { flags, paySessions } = openHostedCheckout()
+  await paySessions([4000, 5000])
+
+  const { stdout } = await billonce(['show', `charge:${ORDER}`, ...flags])
+
+  expect(stdout).toContain('Revision 1 was paid, but is not owed')
+})
+
+test('"not applied" for a checkout asks for a fix only if no server runs its handler', { tags: 'full' }, async () => {
+  const { flags, click } = openHostedCheckout()
+  await click()
+  const run = async (...args: string[]) => {
+    const { stdout, stderr } = await billonce([...args, `charge:${ORDER}`, ...flags])
+    return stdout + stderr
+  }
+
+  expect(await run('evidence', '--not-applied', '--by', 'Ada', '--why', 'expired')).toContain('Only the customer')
+
+  travel(3_600_000)
+  expect(await run('show')).toContain('has not reached its invoice')
+})

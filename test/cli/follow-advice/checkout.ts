@@ -1,7 +1,9 @@
-/** A browser checkout at the fake Mollie. Its handler ships only for the order's price, as the manual's does. */
+/** A browser checkout at the fake Mollie. It ships only for the order's price. */
 import { createBillingClient } from 'billonce'
 import { recordEvidence } from 'billonce/admin'
 import { checkoutRoutes, mollie } from 'billonce/checkout'
+import { defineInvoices } from 'billonce/invoices'
+import type { Invoice } from 'billonce/invoices'
 import { onTestFinished } from 'vitest'
 import { DAY_MS, HOUR_MS } from '../../../src/core/util/time.ts'
 import { createTry } from '../../routes/checkout/shop.ts'
@@ -118,5 +120,103 @@ export const CHECKOUT_ROWS = defineRows(openCheckout, [
     },
     steps: [paid('contradicted')],
     billed: 1,
+  },
+])
+
+/** A shop with a hosted page, which ships with `invoices`. */
+export function openHostedCheckout() {
+  const { journal, flags } = openJournalFile()
+  const provider = new FakeMollie()
+  const { baseUrl, credentials, fetch } = provider
+  const order = { status: 'open' as Invoice['status'], amount: 5000, currency: 'eur', paymentId: null as string | null }
+  const warehouse = { parcels: 0 }
+  const invoices = defineInvoices({
+    load: () => order,
+    markPaid: (_id, { paymentId }) => Object.assign(order, { status: 'paid', paymentId }),
+    onPaid: () => (warehouse.parcels += 1),
+  })
+  const dialect = mollie({ returnUrl: () => 'https://shop.test/' })
+  const billing = createBillingClient({ baseUrl, credentials, fetch, journal, scope: 'shop/test', dialect, invoices })
+  onTestFinished(() => billing.close())
+
+  const routes = checkoutRoutes(billing, {
+    order: () => (order.status === 'void' ? undefined : { ...order, paid: order.status !== 'open' }),
+  })
+  const click = () => {
+    const { amount } = order
+    return routes.handle(createTry('hosted', { key: crypto.randomUUID(), operationId: ORDER, amount }))
+  }
+
+  /** Opens a session at each price, and pays them in that order. */
+  async function paySessions(prices: readonly number[], lastPrice = prices.at(-1)): Promise<void> {
+    for (const amount of prices) {
+      Object.assign(order, { amount })
+      await click()
+    }
+    Object.assign(order, { amount: lastPrice })
+    for (const session of provider.payments) {
+      provider.pay(session)
+      await routes.refresh(ORDER)
+    }
+  }
+
+  return {
+    flags,
+    provider,
+    order,
+    warehouse,
+    click,
+    paySessions,
+    work: () => billing.resume(),
+    rerunJob: click,
+    count: () => ({
+      billed: provider.charges.filter(({ refunded }) => refunded === 0).length,
+      shipped: warehouse.parcels,
+    }),
+  }
+}
+
+export const HOSTED_ROWS = defineRows(openHostedCheckout, [
+  {
+    name: "a checkout's old and new session are both paid",
+    cause: ({ paySessions }) => paySessions([4000, 5000]),
+    steps: [
+      {
+        alert: 'not-owed',
+        choose: /^If another payment, cash or a transfer has paid the order, refund this/,
+        before: ({ provider }) => provider.refund(provider.payments[0]),
+      },
+    ],
+    billed: 1,
+  },
+  {
+    name: 'a checkout was repriced during its payment, which is kept',
+    cause: ({ paySessions }) => paySessions([4000], 5000),
+    steps: [
+      {
+        alert: 'not-owed',
+        choose: /mark the order as paid with that ID\. Ship it yourself/,
+        before({ order, provider, warehouse }) {
+          Object.assign(order, { status: 'paid', paymentId: provider.latest.id })
+          warehouse.parcels += 1
+        },
+      },
+    ],
+    billed: 1,
+  },
+  {
+    name: 'a checkout was repriced during its payment, which is refunded',
+    cause: ({ paySessions }) => paySessions([4000], 5000),
+    steps: [
+      {
+        alert: 'not-owed',
+        choose: /refund the payment unless it is refunded, and set the order to void/,
+        before({ order, provider }) {
+          provider.refund()
+          order.status = 'void'
+        },
+      },
+    ],
+    billed: 0,
   },
 ])
