@@ -4,7 +4,7 @@ import type { MarkdownRenderer } from 'vitepress'
 type Token = ReturnType<MarkdownRenderer['parse']>[number]
 
 /** About what one line holds at 360 px. */
-const MAX_ROW_CHARACTERS = 36
+const MAX_ROW_CHARACTERS = 34
 
 export function stackWideTables(md: MarkdownRenderer): void {
   md.core.ruler.push('stack-wide-tables', ({ tokens }) => {
