@@ -10,7 +10,7 @@ import { createPhone, loseFirstResponse, stubBrowser, withStoredKeys } from './p
 import { runBlock } from './run-block.ts'
 import { PRICE, startLedgerServer, startSpendsServer } from './spends-server.ts'
 import type { SpendsServer } from './spends-server.ts'
-import { GUIDE, startTripsServer, toScope } from './trips-server.ts'
+import { startTripsServer, toScope } from './trips-server.ts'
 
 const JOB = 'export:7'
 const SPEND = { amount: PRICE, metadata: { job: JOB } }
