@@ -82,8 +82,9 @@ function findShippedTwice({ support, table, writes }: World): string[] {
 function checkGivenUp(world: World, write: Write): string | undefined {
   const requests = world.api.requests.filter((request) => isRequestOf(write, request))
 
-  for (const { key, atMs, why } of listEnds(world, write)) {
-    const asks = world.asks.filter(({ invoice, endedAtMs }) => invoice === write.operationId && endedAtMs >= atMs)
+  for (const { key, atMs, fromMs = atMs, why } of listEnds(world, write)) {
+    // A command stores its decision before it returns, so a job that ends meanwhile can have read it.
+    const asks = world.asks.filter(({ invoice, endedAtMs }) => invoice === write.operationId && endedAtMs >= fromMs)
     const wasAsked = (request: WriteRequest): boolean =>
       asks.some(({ beganAtMs, kind }) => {
         const mayResend = kind === 'retry' || (kind === 'click' && isToken(request.card))
@@ -97,7 +98,7 @@ function checkGivenUp(world: World, write: Write): string | undefined {
 }
 
 /** The moments from which a write was both given up and no longer being delivered. */
-function listEnds(world: World, write: Write): { key: string; atMs: number; why: string }[] {
+function listEnds(world: World, write: Write): { key: string; atMs: number; fromMs?: number; why: string }[] {
   const { api, stops, support, table, writes } = world
   const isOwedLater = write.kind === 'usage' || table.ids.includes(write.operationId)
   const cancellations = writes.cancellations.filter((one) => one.write === write)
@@ -161,7 +162,11 @@ function findExcuse(world: World, alert: EntryAlert): string | undefined {
 
   if (support.takeovers.some((one) => one.write === write)) return "support's own act"
   if (requests.some((request) => request.key === key && isLateChange(world, request))) return 'a late change'
-  if (reason === 'expired') return alert.sinceMs < faultsEndAtMs + plan.setting.quietMs! ? 'an expiry' : undefined
+  if (reason === 'expired') {
+    // A cron job stores an expiry only at its next run.
+    const lagMs = plan.setting.driver === 'resume' ? plan.setting.cronIntervalMs : 0
+    return alert.sinceMs < faultsEndAtMs + plan.setting.quietMs! + lagMs ? 'an expiry' : undefined
+  }
   if (reason === 'rejected') {
     if (!isInvoice && write.kind !== 'usage') return 'a purchase'
     if (wasWithdrawn) return 'a refused cancel'

@@ -43,7 +43,12 @@ export class Support {
   /** The writes that support has billed by hand, without closing an invoice. */
   readonly handBills: Write[] = []
   /** When support had acknowledged `unknown`, or recorded "not applied". */
-  readonly takeovers: { readonly write: Write; readonly key: string; readonly atMs: number }[] = []
+  readonly takeovers: {
+    readonly write: Write
+    readonly key: string
+    readonly fromMs?: number
+    readonly atMs: number
+  }[] = []
   isBusy = false
   readonly #world: World
 
@@ -154,7 +159,7 @@ export class Support {
     const atMs = line.nowMs
     await recordEvidence(ticket.client, { key }, { source: 'decision', ...SIGNED, found: 'not-applied' })
     if (ticket.entry.state === 'unknown') this.decisions.push({ invoice: id, key, atMs })
-    this.takeovers.push({ write: ticket.write, key, atMs: line.nowMs })
+    this.takeovers.push({ write: ticket.write, key, fromMs: atMs, atMs: line.nowMs })
 
     // Otherwise the alert `rejected` has to remind them.
     if (!billsByHand && isInvoice && ticket.random() < 0.4) this.#runJob(ticket)
