@@ -150,8 +150,12 @@ async function byWebpack(request: BuildRequest): Promise<Parts> {
       ...(target === 'none' ? { module: true } : {}),
     },
     devtool: false,
-    // Its minifier takes seconds, and the other targets would add no coverage.
-    optimization: { minimize: target === 'browser' || target === 'node' },
+    optimization: {
+      // Its minifier takes seconds, and the other targets would add no coverage.
+      minimize: target === 'browser' || target === 'node',
+      // webpack would inline NODE_ENV as production, where the default journal throws.
+      ...(target === 'node' && { nodeEnv: false }),
+    },
     resolve: { conditionNames: [...conditionsOf(target), '...'] },
     performance: false,
   })
