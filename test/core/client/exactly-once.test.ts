@@ -229,7 +229,8 @@ async function endsWell(fakeApi: FakeApi, plan: Plan, billing: BillingClient, op
   expect(new Set(requests.map((request) => request.body)).size, 'one body').toBeLessThanOrEqual(1)
   const effects = effectsOf(fakeApi, operation)
   const isDeclined = plan.isDeclined[operation] === true
-  if (outcome.status === 'canceled' || outcome.status === 'rejected') expect(effects).toBe(0)
+  if (outcome.status === 'canceled' || outcome.status === 'rejected' || hasEndedWithError(outcome))
+    expect(effects).toBe(0)
   else {
     expect(outcome.status).toBe('succeeded')
     expect(effects).toBe(1)
@@ -251,12 +252,18 @@ function isTrue(fakeApi: FakeApi, plan: Plan, operation: number, outcome: Outcom
       expect(effects, outcome.status).toBe(0)
       return
     case 'unknown':
-      // None of the injected faults can stop delivery permanently.
-      expect(outcome).toMatchObject({ delivery: 'continues' })
+      // No other injected fault can stop delivery permanently.
+      if (hasEndedWithError(outcome)) expect(effects).toBe(0)
+      else expect(outcome).toMatchObject({ delivery: 'continues' })
       return
     default:
       return
   }
+}
+
+/** A route can also send the validator's 400 after it has charged, so that error leaves the charge to a person. */
+function hasEndedWithError(outcome: Outcome): boolean {
+  return outcome.status === 'unknown' && outcome.delivery === 'ended' && outcome.code === 'later'
 }
 
 function isKnownError(error: unknown): void {
