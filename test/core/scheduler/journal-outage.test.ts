@@ -136,7 +136,7 @@ test('the log names the settings that a blocked pg pool lacks', async () => {
   setUp({ journal: postgresJournal({ pool, schema: 'billonce' }) }).billing.start()
 
   await advanceTime(5 * MINUTE_MS)
-  expect(lines).toEqual([expect.stringContaining('connectionTimeoutMillis')])
+  expect(lines).toEqual([expect.stringContaining('failoverSettings')])
 })
 
 test('resume() throws if the journal does not respond within timeLimitMs', async () => {
