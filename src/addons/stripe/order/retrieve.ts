@@ -39,7 +39,11 @@ export async function retrieve(
   onPaidSession?: (payment: IntentRef) => void,
 ): Promise<Retrieved> {
   const { intentId: id, account } = ref
-  if (isSessionId(id)) return await retrieveSession(stripe, ref, limit, onPaidSession)
+  if (isSessionId(id)) {
+    const session = await stripe.retrieve(account, SESSIONS_PATH, id, parseSession)
+    return typeof session === 'string' ? session : await applyPayment(stripe, session, account, limit, onPaidSession)
+  }
+
   const intent = await stripe.retrieve(account, INTENTS_PATH, id, parseIntent)
   if (typeof intent === 'string' || intent.checkoutDigest === '') return intent
   const session = await findSession(stripe, intent, account)
@@ -49,18 +53,18 @@ export async function retrieve(
   // Reuse the PaymentIntent only if it has succeeded, which is final. We read it before the session, so any other
   // status may be stale.
   if (intent.status === 'succeeded') return applyIntents(session, [intent])
-  return await retrieveSession(stripe, { intentId: session.id, account })
+  return await applyPayment(stripe, session, account)
 }
 
-async function retrieveSession(
+/** Reads the payment of a session that Stripe has just returned. */
+async function applyPayment(
   stripe: StripeApi,
-  ref: IntentRef,
+  parsed: Session,
+  account: string | undefined,
   limit?: LagLimit,
   onPaidSession?: (payment: IntentRef) => void,
 ): Promise<Retrieved> {
-  const { account } = ref
-  const parsed = await stripe.retrieve(account, SESSIONS_PATH, ref.intentId, parseSession)
-  if (typeof parsed === 'string' || parsed.status === 'succeeded') return parsed
+  if (parsed.status === 'succeeded') return parsed
   const { intentId, status, isSubscription, isUnpaid } = parsed.session
   if (intentId !== undefined) {
     if (!isUnpaid) onPaidSession?.({ intentId, account })

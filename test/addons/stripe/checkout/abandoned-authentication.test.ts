@@ -157,3 +157,14 @@ test('a processing payment keeps blocking, also behind a newer one in 3-D Secure
   await advanceTime(2 * DAY_MS)
   expect(await settled(checkoutInAnyMode(shop.payments, ID, params))).toEqual({ status: 'processing' })
 })
+
+test('does not retrieve a session again that a list has just returned', async () => {
+  const { shop } = await abandon(PACK, { linksIntentEarly: false })
+  await advanceTime(2 * DAY_MS)
+  const before = shop.stripe.ledger.requests.length
+
+  await shop.open()
+
+  // Once for the old session, and once for the new one.
+  expect(shop.stripe.ledger.requests.slice(before).filter(({ kind }) => kind === 'retrieve-session')).toHaveLength(2)
+})
