@@ -225,6 +225,8 @@ class History {
         // Support ends the order with the first version's CLI, based on what the Dashboard shows.
         const entry = await entryOf(this.shop)
         if (entry?.state !== 'accepted') break
+        // That version cannot share a journal with this one, so it never edits an order whose `onPaid` is running.
+        if (entry.receipt.status === 'succeeded' && entry.claim && entry.claim.untilMs > Date.now()) break
         const { id } = entry.receipt
         const isPaid = stripe.intent(id).status === 'succeeded'
         const reply = { id, status: 'succeeded', ...chairs }
