@@ -71,6 +71,17 @@ function checkInvoiceWasLoaded(world: World, request: InvoiceRequest, earlier: I
   )
   if (isToken(card) && !first && isAfterCrash && hasTrouble) return undefined
 
+  // The same for a job, which had loaded this card just before its trouble.
+  const hasLostAttempt = world.table.calls.some(
+    (call) =>
+      call.name === 'load' &&
+      call.invoice === invoice &&
+      isWanted(call.row) &&
+      atMs < call.atMs + PROMPT_RETRY_MS + JOURNAL_CALLS_MS &&
+      call.by.troublesAtMs.some((one) => call.atMs <= one && one <= Math.min(atMs, call.atMs + JOURNAL_CALLS_MS)),
+  )
+  if (!isToken(card) && !first && hasLostAttempt && [row, ...rows].some(hasOtherCard)) return undefined
+
   // A checkout reads its order once, before it checks the status of earlier payments.
   const click = world.asks.find(
     (ask) => ask.kind === 'click' && ask.invoice === invoice && ask.beganAtMs <= atMs && atMs <= ask.endedAtMs,
