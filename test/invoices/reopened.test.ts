@@ -1,5 +1,6 @@
 /** A charge that is reopened days later, and an invoice that is reopened after its payment. */
-import { OperationConflictError } from 'billonce'
+import { memoryJournal, OperationConflictError } from 'billonce'
+import type { JournalStore } from 'billonce/extend'
 import { expect, test } from 'vitest'
 import { DAY_MS } from '../../src/core/util/time.ts'
 import { advanceTime, virtualTime } from '../support/world.ts'
@@ -117,5 +118,36 @@ test('after a failing onPaid, a replica that lags raises not-owed instead of shi
   await shop.work()
 
   expect(shop.calls).toEqual([])
+  expect(await shop.listAlerts()).toEqual(['not-owed pay_1'])
+})
+
+test.for([
+  ['kept and shipped by hand', { status: 'paid', paymentId: 'pay_1' }],
+  ['refunded, and its invoice reopened', { status: 'open' }],
+] as const)('a held payment does not ship if its process dies, and it is %s', async ([, change]) => {
+  const store = memoryJournal()
+  let isDead = false
+  const dying: JournalStore = {
+    ...store,
+    async replace(entry) {
+      if (isDead) throw new Error('The process has died.')
+      isDead = entry.notes?.isNotOwed === true
+      return await store.replace(entry)
+    },
+  }
+  const shop = new Shop({ journal: dying })
+  shop.update({ paymentMethod: '3ds' })
+  await shop.job()
+  shop.update({ status: 'void' })
+  shop.api.payments[0]!.status = 'paid'
+  await shop.work()
+  await shop.restart({ journal: store })
+  expect(await shop.listAlerts()).toContain('not-owed pay_1')
+
+  shop.update(change)
+  await shop.work()
+
+  expect(shop.calls).not.toContain('paid')
+  expect(shop.invoice.status).toBe(change.status)
   expect(await shop.listAlerts()).toEqual(['not-owed pay_1'])
 })
