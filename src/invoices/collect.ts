@@ -53,7 +53,8 @@ export async function collect(collector: Collector, call: CollectCall): Promise<
 
   for (let round = 1; ; round += 1) {
     const isLast = (): boolean => round === MAX_ROUNDS || clock.monotonicMs() >= call.budget.deadlineAtMs
-    const { kind } = situation.step
+    const { step } = situation
+    const { kind } = step
 
     let outcome: Outcome | Queued | undefined
     try {
@@ -67,8 +68,15 @@ export async function collect(collector: Collector, call: CollectCall): Promise<
       continue
     }
 
-    // If the charge has ended unpaid, the invoice may have a new card or price.
     const hasEnded = outcome?.status === 'rejected' || outcome?.status === 'canceled'
+
+    // The handler leaves a checkout's failure to the page, so only this call can go on.
+    if (hasEnded && step.kind === 'continue' && isCheckoutTry(step.entry) && round < MAX_ROUNDS) {
+      situation = await readSituation(collector, call)
+      continue
+    }
+
+    // If the charge has ended unpaid, the invoice may have a new card or price.
     const mayGoOn = kind === 'cancel' || (hasEnded && (kind === 'send' || kind === 'continue'))
     if (!mayGoOn || isLast()) return outcome
 

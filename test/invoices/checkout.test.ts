@@ -72,6 +72,58 @@ test("asks for a card once the checkout's payment has failed, if the job has met
   expect(shop.calls).toEqual(['declined no-card'])
 })
 
+test("asks for a card if the job itself finds that the checkout's payment has failed", async () => {
+  const shop = new Shop({ driver: 'client' })
+  shop.update({ paymentMethod: null })
+  await shop.visitCheckout('3ds')
+  shop.api.payments[0]!.status = 'declined'
+
+  await shop.job()
+
+  expect(shop.calls).toEqual(['declined no-card'])
+})
+
+test("a decline in the checkout does not repeat the saved card's notice", async () => {
+  const shop = new Shop()
+  shop.update({ paymentMethod: 'bad' })
+  await shop.job()
+
+  await shop.visitCheckout('bad-too')
+  await shop.work()
+
+  expect(shop.calls).toEqual(['declined insufficient_funds'])
+})
+
+test("declines in the checkout give the saved card's notice once, if it had failed before them", async () => {
+  let isDown = true
+  const onDeclined = (): unknown => (isDown ? Promise.reject(new Error('Busy')) : shop.calls.push('declined'))
+  const shop: Shop = new Shop({ driver: 'client', table: { onDeclined } })
+  shop.update({ paymentMethod: 'bad' })
+  await shop.job()
+  isDown = false
+
+  await shop.visitCheckout('bad-too')
+  await shop.visitCheckout('stolen')
+  await shop.work()
+
+  expect(shop.api.presented).toEqual(['bad', 'bad-too', 'stolen'])
+  expect(shop.calls).toEqual(['declined'])
+})
+
+test('asks for a card if a decline in the checkout has ended the alert of an expired charge', async () => {
+  const shop = new Shop({ driver: 'client' })
+  shop.api.fault = 429
+  await shop.job()
+  await shop.work(24 * 60, 24 * 60)
+  shop.api.fault = undefined
+  shop.update({ paymentMethod: null })
+
+  await shop.visitCheckout('bad')
+  await shop.work()
+
+  expect(shop.calls).toEqual(['declined no-card'])
+})
+
 test.for([
   ['declined', 'undelivered no-card'],
   ['not applied', 'undelivered needs-job'],
