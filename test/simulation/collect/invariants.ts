@@ -135,6 +135,13 @@ function checkDeclinedCard(world: World, request: InvoiceRequest, earlier: Invoi
   if (retries.some(({ beganAtMs }) => declinedAtMs <= beganAtMs && beganAtMs <= atMs)) return allow('a retry')
   if (!declines.some(wasLearned)) return allow('a decline that no worker has learned of')
 
+  // A look-up's decline does not count while the request may still be running, and support has decided in that time.
+  const isDecided = world.support.decisions.some(
+    (one) => one.key === decline.request.key && one.atMs < decline.request.atMs + 5 * 60_000,
+  )
+  if (isDecided && declines.every((one) => one.request.fault === 'response-lost'))
+    return allow("support's decision about a lost response")
+
   return `declined-sent: ${describeRequest(request)} was sent after the decline ${decline.id}`
 }
 
