@@ -225,7 +225,7 @@ class History {
         // Support ends the order with the first version's CLI, based on what the Dashboard shows.
         const entry = await entryOf(this.shop)
         if (entry?.state !== 'accepted') break
-        // That version cannot share a journal with this one, so it never edits an order whose `onPaid` is running.
+        // Only the previous release may run beside this one, so that version never edits an order during its `onPaid`.
         if (entry.receipt.status === 'succeeded' && entry.claim && entry.claim.untilMs > Date.now()) break
         const { id } = entry.receipt
         const isPaid = stripe.intent(id).status === 'succeeded'

@@ -168,3 +168,20 @@ test('does not retrieve a session again that a list has just returned', async ()
   // Once for the old session, and once for the new one.
   expect(shop.stripe.ledger.requests.slice(before).filter(({ kind }) => kind === 'retrieve-session')).toHaveLength(2)
 })
+
+test('a further abandoned 3-D Secure costs the next checkout four requests', async () => {
+  const { shop } = await abandon(PACK, { linksIntentEarly: false })
+  const abandonNext = async (): Promise<number> => {
+    await advanceTime(2 * DAY_MS)
+    const before = shop.stripe.ledger.requests.length
+    const url = await shop.open()
+    const count = shop.stripe.ledger.requests.length - before
+    shop.pay(url, THREE_D_SECURE)
+    return count
+  }
+
+  const afterOne = await abandonNext()
+  const afterTwo = await abandonNext()
+
+  expect(afterTwo - afterOne).toBe(4)
+})
